@@ -40,7 +40,7 @@ impl Origin {
 
     /// Runs a future in this process only. In a forked process, the result is the `forked` error, and the future is
     /// neither polled nor dropped, even if it was pending at the time of the fork.
-    pub(crate) fn confine<T, E>(
+    pub(crate) fn run_unless_forked<T, E>(
         &self,
         forked: E,
         future: impl Future<Output = Result<T, E>>,

@@ -32,7 +32,7 @@ pub fn occupied_lock(client: &LockClient, name: &str) -> Option<OccupiedLock> {
 
 /// Whether a user of this client holds the lock.
 pub fn has_lock(client: &LockClient, name: &str) -> bool {
-    client.parts().locks.table.find(name).is_some_and(|local| local.look(CachedLock::has_users))
+    client.parts().locks.table.find(name).is_some_and(|local| local.inspect(CachedLock::has_users))
 }
 
 /// Whether a user of this client holds a permit for the semaphore.
@@ -57,7 +57,7 @@ pub async fn after_losses<T>(client: &LockClient, check: impl Fn(), wait: impl F
         (lease.term() > 0).then(&check);
         true
     };
-    match select(pin!(validity::lost(lease, goes_on)), pin!(wait)).await {
+    match select(pin!(validity::until_lost(lease, goes_on)), pin!(wait)).await {
         Either::Left(((), after_fork)) => after_fork.await,
         Either::Right((result, _)) => result,
     }

@@ -256,7 +256,7 @@ fn c4_a_child_stays_with_the_cluster_of_its_parent() {
     in_child([foreign.addresses(), own.addresses()].concat(), |addresses| {
         drop(block_on(builder(addresses).connect()).expect("the second address is of its cluster"));
     });
-    assert_eq!((foreign.control.hellos.load(Ordering::SeqCst), foreign.control.grants()), (1, 0));
+    assert_eq!((foreign.control.hellos.load(Ordering::SeqCst), foreign.control.op_count()), (1, 0));
 }
 
 /// This runs in a child, where no other thread changes the descriptors.

@@ -49,7 +49,7 @@ struct State {
     /// Versions that are only in the log.
     unwritten: Changes,
     /// Size in bytes of each entry that has not been trimmed.
-    entries: BTreeMap<u64, usize>,
+    entry_bytes: BTreeMap<u64, usize>,
     /// Sum of `entries`.
     log_bytes: usize,
 }
@@ -60,7 +60,7 @@ impl State {
     }
 
     fn log_reaches(&self, (entries, bytes): (usize, usize)) -> bool {
-        self.entries.len() >= entries || self.log_bytes >= bytes
+        self.entry_bytes.len() >= entries || self.log_bytes >= bytes
     }
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct LockedObject {
 }
 
 /// Checks that a transaction has not lost any of its locks.
-pub(crate) fn check(locked: &BTreeMap<String, LockedObject>) -> Result<(), Error> {
+pub(crate) fn check_locks(locked: &BTreeMap<String, LockedObject>) -> Result<(), Error> {
     if locked.values().all(|locked| locked.guard.is_valid()) { Ok(()) } else { Err(Error::LockLost) }
 }
 
@@ -110,7 +110,7 @@ impl Cache {
             self.flush().await?;
         }
         // If a guard becomes invalid after this check, the revoke hook waits for the append.
-        check(locked)?;
+        check_locks(locked)?;
         *tail = Tail::Broken;
         if let Err(error) = self.log.append(number, file.clone()).await {
             return Err(self.abandon(error).await);
@@ -120,7 +120,7 @@ impl Cache {
             state.objects.insert(name.clone(), (locked[&name].guard.token(), object.clone()));
             state.unwritten.insert(name, object);
         }
-        state.entries.insert(number, file.len());
+        state.entry_bytes.insert(number, file.len());
         state.log_bytes += file.len();
         if state.log_reaches(LOG_FLUSH_THRESHOLD) {
             self.log_is_long.notify_one();
@@ -138,7 +138,7 @@ impl Cache {
         self.write_object(name).await
     }
 
-    pub(crate) fn forget(&self, name: &str) {
+    pub(crate) fn evict(&self, name: &str) {
         self.state.lock().objects.remove(name);
     }
 
@@ -157,8 +157,8 @@ impl Cache {
     async fn write_objects(&self) -> Result<Option<(u64, u64)>, Error> {
         let (names, numbers) = {
             let state = self.state.lock();
-            let first = state.entries.keys().next().copied();
-            let last = state.entries.keys().next_back().copied();
+            let first = state.entry_bytes.keys().next().copied();
+            let last = state.entry_bytes.keys().next_back().copied();
             (state.unwritten.keys().cloned().collect::<Vec<_>>(), first.zip(last))
         };
         in_parallel(names.iter().map(|name| self.write_object(name)).collect()).await?;
@@ -172,8 +172,8 @@ impl Cache {
             return Err(self.abandon(Error::Ended).await);
         }
         let mut state = self.state.lock();
-        state.entries = state.entries.split_off(&last);
-        state.log_bytes = state.entries.values().sum();
+        state.entry_bytes = state.entry_bytes.split_off(&last);
+        state.log_bytes = state.entry_bytes.values().sum();
         Ok(())
     }
 

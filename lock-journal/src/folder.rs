@@ -34,7 +34,7 @@ const CONCURRENT_DELETES_MAX: usize = 10;
 /// after an I/O error. Requests fail while an open journal is missing from the directory, for example after an unmount.
 pub fn folder(path: impl AsRef<std::path::Path>) -> Result<Arc<dyn ObjectStore>, Error> {
     let files = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true).with_automatic_cleanup(true);
-    let root = fs::canonicalize(&path).map_err(|error| failed(path.as_ref(), &error))?;
+    let root = fs::canonicalize(&path).map_err(|error| store_error(path.as_ref(), &error))?;
     Ok(Arc::new(DirectoryStore {
         files,
         root: Arc::new(Root::new(root)),
@@ -80,8 +80,8 @@ impl DirectoryStore {
             });
             drop((answer.send(result), permit));
         };
-        std::thread::Builder::new().spawn(request).map_err(|error| failed(&self.root.path, &error))?;
-        answered.await.map_err(|error| failed(&self.root.path, &error))?
+        std::thread::Builder::new().spawn(request).map_err(|error| store_error(&self.root.path, &error))?;
+        answered.await.map_err(|error| store_error(&self.root.path, &error))?
     }
 }
 
@@ -166,11 +166,11 @@ pub(crate) fn unless_absent<T>(path: &std::path::Path, result: io::Result<T>) ->
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
-        Err(error) => Err(failed(path, &error)),
+        Err(error) => Err(store_error(path, &error)),
     }
 }
 
-pub(crate) fn failed(path: &std::path::Path, error: &dyn fmt::Display) -> StoreError {
+pub(crate) fn store_error(path: &std::path::Path, error: &dyn fmt::Display) -> StoreError {
     StoreError::Generic { store: "folder", source: format!("{}: {error}", path.display()).into() }
 }
 

@@ -41,7 +41,7 @@ impl Journal {
     /// The name is used as the journal's directory in storage, and as the prefix for its locks and
     /// recovery group. `locks` configures the session; any recovery group set on it is replaced.
     pub async fn open(locks: Builder, store: Arc<dyn ObjectStore>, name: &str) -> Result<Journal, Error> {
-        Journal::start(locks, store, name, Versioning::Refuse).await
+        Journal::start(locks, store, name, Versioning::Reject).await
     }
 
     /// Like [`Journal::open`], but accepts a versioned bucket.
@@ -180,7 +180,7 @@ async fn revoke(cache: Weak<Cache>, prefix: Arc<str>, runtime: Handle, lock: Rev
     let written = runtime.spawn(async move { of_task.before_revoke(&object, from).await });
     written.await.map_err(FlushError::new)?.map_err(FlushError::new)?;
     if lock.to.is_none() {
-        cache.forget(name);
+        cache.evict(name);
     }
     Ok(())
 }

@@ -73,7 +73,7 @@ impl Log {
         }
         // If this seal is not the last file, a slow replay has put it in place of an entry that was already replayed.
         // That entry came from an earlier attempt by this call.
-        let is_last = self.storage.numbers(&self.directory).await.map_err(uncertain)?.pop() == Some(number);
+        let is_last = self.storage.file_numbers(&self.directory).await.map_err(uncertain)?.pop() == Some(number);
         Err(if is_last { Error::Ended } else { uncertain(Error::Ended) })
     }
 

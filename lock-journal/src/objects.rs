@@ -16,7 +16,7 @@ fn directory(storage: &Storage, name: &str) -> Result<Path, Error> {
 /// during the listing.
 pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error> {
     let directory = directory(storage, name)?;
-    let Some(version) = storage.numbers(&directory).await?.pop() else {
+    let Some(version) = storage.file_numbers(&directory).await?.pop() else {
         return storage.check_id().await.map(|()| Object::default());
     };
     let path = numbered_path(&directory, version);
@@ -28,7 +28,7 @@ pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error>
 /// if a higher version appears in the meantime, it hides the new file, which the next write deletes.
 pub(crate) async fn store(storage: &Storage, name: &str, object: Object) -> Result<(), Error> {
     let directory = directory(storage, name)?;
-    let mut versions = storage.numbers(&directory).await?;
+    let mut versions = storage.file_numbers(&directory).await?;
     let stored = versions.last().copied().unwrap_or(0);
     if stored >= object.version {
         versions.pop();

@@ -17,14 +17,14 @@ const RACING_REQUESTS: u8 = 4;
 /// How `open` treats a bucket that retains deleted files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Versioning {
-    Refuse,
+    Reject,
     Accept,
 }
 
 /// Creates and deletes one file with a new name.
 pub(crate) async fn probe(storage: &Storage, versioning: Versioning) -> Result<(), Error> {
     let path = storage.path(["probes", &format!("{:016x}", rand::random::<u64>())]);
-    let version = race(&*storage.store, &path).await;
+    let version = check_concurrent_creates(&*storage.store, &path).await;
     let deleted = storage.delete(vec![path.clone()]).await;
     let version = version?;
     deleted?;
@@ -40,7 +40,7 @@ pub(crate) async fn probe(storage: &Storage, versioning: Versioning) -> Result<(
 }
 
 /// Checks that at most one of several creates succeeds. Returns the version id that the store gave the file.
-async fn race(store: &dyn ObjectStore, path: &Path) -> Result<Option<String>, Error> {
+async fn check_concurrent_creates(store: &dyn ObjectStore, path: &Path) -> Result<Option<String>, Error> {
     let unsupported = || Error::Unsupported(store.to_string());
     let create = |rival| store.put_opts(path, vec![rival].into(), PutMode::Create.into());
     let mut results = join_all((0..RACING_REQUESTS).map(create)).await;

@@ -24,7 +24,7 @@ pub(crate) async fn replay(log: &Log) -> Result<(), Error> {
     let storage = &log.storage;
     let end = seal(log).await?;
     // The listing in `seal` may have missed entries that the owner was appending.
-    let mut numbers = storage.numbers(&log.directory).await?;
+    let mut numbers = storage.file_numbers(&log.directory).await?;
     numbers.retain(|number| *number < end);
     let changes = read(log, &numbers).await?;
     in_parallel(changes.iter().map(|(name, object)| objects::store(storage, name, object.clone())).collect()).await?;
@@ -38,7 +38,7 @@ pub(crate) async fn replay(log: &Log) -> Result<(), Error> {
 /// the loop continues until its log is full.
 async fn seal(log: &Log) -> Result<u64, Error> {
     log.storage.create(&log.closing_path(), Bytes::new()).await?;
-    let mut number = log.storage.numbers(&log.directory).await?.pop().unwrap_or(1);
+    let mut number = log.storage.file_numbers(&log.directory).await?.pop().unwrap_or(1);
     while log.storage.create(&log.entry(number), SEAL).await? != SEAL {
         number += 1;
     }

@@ -14,25 +14,25 @@ use object_store::path::Path;
 use object_store::{Error as StoreError, Result};
 use parking_lot::Mutex;
 
-use crate::folder::{failed, unless_absent};
+use crate::folder::{store_error, unless_absent};
 use crate::format::{FORMAT, FORMAT_FILE};
 
 #[derive(Debug)]
 pub(crate) struct Root {
     pub(crate) path: PathBuf,
     /// Contents of each opened journal's `format` file, keyed by the journal's directory.
-    journals: Mutex<BTreeMap<PathBuf, Vec<u8>>>,
+    formats: Mutex<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
 impl Root {
     pub(crate) fn new(path: PathBuf) -> Self {
-        Root { path, journals: Mutex::default() }
+        Root { path, formats: Mutex::default() }
     }
 
     /// Runs a request for `location`. `work` receives the path through which it must access the root.
     pub(crate) fn enter<T>(&self, location: &Path, work: impl FnOnce(&std::path::Path) -> Result<T>) -> Result<T> {
         let location = std::path::Path::new(location.as_ref());
-        let directory = File::open(&self.path).map_err(|error| failed(&self.path, &error))?;
+        let directory = File::open(&self.path).map_err(|error| store_error(&self.path, &error))?;
         let root = path_of(&directory).unwrap_or_else(|| self.path.clone());
         self.check(&root, location)?;
         let result = work(&root);
@@ -40,14 +40,14 @@ impl Root {
             self.check(&root, location)?;
         }
         if result.is_ok() {
-            self.remember(&root, location)?;
+            self.remember_format(&root, location)?;
         }
         result
     }
 
     fn check(&self, root: &std::path::Path, location: &std::path::Path) -> Result<()> {
         let opened =
-            location.ancestors().find_map(|journal| Some((journal, self.journals.lock().get(journal)?.clone())));
+            location.ancestors().find_map(|journal| Some((journal, self.formats.lock().get(journal)?.clone())));
         let Some((journal, format)) = opened else { return Ok(()) };
         let shown = self.path.join(journal);
         if unless_absent(&shown, fs::read(root.join(journal).join(FORMAT_FILE)))? == Some(format) {
@@ -55,10 +55,10 @@ impl Root {
         }
         let problem = "the journal has disappeared since it was opened; check that its file system is still mounted, \
                        or call lock_journal::folder() again if you replaced the directory";
-        Err(failed(&shown, &problem))
+        Err(store_error(&shown, &problem))
     }
 
-    fn remember(&self, root: &std::path::Path, location: &std::path::Path) -> Result<()> {
+    fn remember_format(&self, root: &std::path::Path, location: &std::path::Path) -> Result<()> {
         let file = root.join(location);
         if let Some(journal) = location.parent()
             && location.ends_with(FORMAT_FILE)
@@ -66,7 +66,7 @@ impl Root {
             && let Some(format) = unless_absent(&self.path.join(location), fs::read(file))?
             && format.starts_with(FORMAT.as_bytes())
         {
-            self.journals.lock().entry(journal.into()).or_insert(format);
+            self.formats.lock().entry(journal.into()).or_insert(format);
         }
         Ok(())
     }

@@ -54,14 +54,14 @@ impl Storage {
         let is_same = |file: &Bytes| *file == self.format;
         let found = self.read_expecting(&path, is_same).await?.filter(is_same);
         found.map(drop).ok_or_else(|| {
-            self.failed(
+            self.storage_error(
                 &path,
                 "was deleted or replaced after the journal was opened; check the storage, then reopen the journal",
             )
         })
     }
 
-    fn failed(&self, path: &Path, problem: &str) -> Error {
+    fn storage_error(&self, path: &Path, problem: &str) -> Error {
         StoreError::Generic { store: "journal", source: format!("{path} in {} {problem}", self.store).into() }.into()
     }
 
@@ -80,7 +80,7 @@ impl Storage {
                 Ok(_) | Err(StoreError::AlreadyExists { .. }) => {
                     match self.read_expecting(path, |file| *file == content).await {
                         Ok(Some(existing)) => return Ok(existing),
-                        Ok(None) => self.failed(
+                        Ok(None) => self.storage_error(
                             path,
                             "is missing, although the storage reported that it exists; \
                              check the storage, then try again",
@@ -109,7 +109,7 @@ impl Storage {
             }
             last = Some(file);
         }
-        Err(self.failed(path, "returned different contents on every read; check the storage and the network"))
+        Err(self.storage_error(path, "returned different contents on every read; check the storage and the network"))
     }
 
     pub(crate) async fn read(&self, path: &Path) -> Result<Option<Bytes>, Error> {
@@ -127,7 +127,7 @@ impl Storage {
     }
 
     /// Returns the numbers of the numbered files in a directory, in ascending order.
-    pub(crate) async fn numbers(&self, directory: &Path) -> Result<Vec<u64>, Error> {
+    pub(crate) async fn file_numbers(&self, directory: &Path) -> Result<Vec<u64>, Error> {
         let mut numbers: Vec<u64> = self.list(directory).await?.iter().filter_map(|name| name.parse().ok()).collect();
         numbers.sort_unstable();
         Ok(numbers)

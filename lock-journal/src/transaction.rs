@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::cache::{LockedObject, check};
+use crate::cache::{LockedObject, check_locks};
 use crate::error::Error;
 use crate::format::{Changes, Object};
 use crate::journal::Journal;
@@ -62,7 +62,7 @@ impl Transaction {
     pub async fn commit(self) -> Result<(), Error> {
         let Transaction { locked, changes, journal } = self;
         if changes.is_empty() {
-            return check(&locked);
+            return check_locks(&locked);
         }
         let runtime = journal.runtime.clone();
         let commit = runtime.spawn(async move { journal.cache.commit(&locked, changes).await });

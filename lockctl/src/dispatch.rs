@@ -53,7 +53,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn run_command(arguments: Arguments) -> Result<u8, Failure> {
     let hint = variables::credentials_hint(&arguments.common);
     dispatch(arguments).map_err(|failure| match hint {
-        Some(hint) if failure.exit == exit::DENIED => failure.with_hint(hint),
+        Some(hint) if failure.exit_status == exit::DENIED => failure.with_hint(hint),
         _ => failure,
     })
 }

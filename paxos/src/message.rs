@@ -87,7 +87,7 @@ pub enum Message<V> {
 
 impl<V> Message<V> {
     /// Instance, parent hash and ballot. `None` for a message that belongs to no instance.
-    pub fn place(&self) -> Option<(u64, u64, Ballot)> {
+    pub fn instance_and_ballot(&self) -> Option<(u64, u64, Ballot)> {
         match *self {
             Self::Prepare { instance, parent, ballot }
             | Self::Promise { instance, parent, ballot, .. }

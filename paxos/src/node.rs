@@ -176,7 +176,7 @@ impl<V: Decree> Node<V> {
             return Effects::none(); // from an earlier incarnation, or from a node with the same id
         }
         // `place` is `None` for Decided and Fetch, which belong to no instance.
-        let Some((instance, parent, ballot)) = message.place() else {
+        let Some((instance, parent, ballot)) = message.instance_and_ballot() else {
             return self.on_decided_or_fetch(from, message);
         };
 

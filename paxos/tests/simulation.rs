@@ -4,10 +4,10 @@
 mod plan;
 mod world;
 
-use world::{Bug, Seen};
+use world::{Bug, EventCounts};
 
-fn run_seeds(nodes: u64, seeds: std::ops::Range<u64>) -> Seen {
-    let mut total = Seen::default();
+fn run_seeds(nodes: u64, seeds: std::ops::Range<u64>) -> EventCounts {
+    let mut total = EventCounts::default();
     for seed in seeds {
         let seen = match world::run(seed, nodes, None) {
             Ok(seen) => seen,
@@ -27,7 +27,7 @@ fn run_seeds(nodes: u64, seeds: std::ops::Range<u64>) -> Seen {
 
 /// Checks that the runs had many decisions and many faults of each kind, and that most clusters had
 /// a quorum of stores left at the end.
-fn assert_not_trivial(seen: Seen, runs: u64) {
+fn assert_not_trivial(seen: EventCounts, runs: u64) {
     assert!(seen.decided > runs, "{seen:?}");
     assert!(seen.crashes > runs && seen.rebirths > runs / 4, "{seen:?}");
     assert!(seen.refusals > runs / 4 && seen.adopted > runs / 4, "{seen:?}");

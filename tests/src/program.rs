@@ -15,9 +15,9 @@ pub const SERVER: &str = "lock-server-under-test";
 ///
 /// # Errors
 /// Fails if the binary does not exist, with a message that says how to build it.
-pub fn beside(name: &str) -> Result<PathBuf, String> {
+pub fn sibling_binary(name: &str) -> Result<PathBuf, String> {
     let own = std::env::current_exe().map_err(|error| format!("this program does not know where it is: {error}"))?;
-    existing(own.with_file_name(name))
+    require_binary(own.with_file_name(name))
 }
 
 /// The lock server that the caller chose, or else the one next to the running binary.
@@ -25,14 +25,14 @@ pub fn beside(name: &str) -> Result<PathBuf, String> {
 /// # Errors
 /// Fails if the server does not exist, with a message that says how to build it.
 pub fn server(chosen: Option<&Path>) -> Result<PathBuf, String> {
-    chosen.map_or_else(|| beside(SERVER), |chosen| existing(chosen.to_path_buf()))
+    chosen.map_or_else(|| sibling_binary(SERVER), |chosen| require_binary(chosen.to_path_buf()))
 }
 
 /// Checks the path of one of this package's binaries, and returns it.
 ///
 /// # Errors
 /// Fails if the binary does not exist, with a message that says how to build it.
-pub fn existing(path: PathBuf) -> Result<PathBuf, String> {
+pub fn require_binary(path: PathBuf) -> Result<PathBuf, String> {
     if path.exists() {
         Ok(path)
     } else {
@@ -52,7 +52,7 @@ pub fn runtime() -> Result<Runtime, String> {
 ///
 /// # Errors
 /// Fails if the work fails, or if the signal handlers cannot be installed.
-pub async fn interruptible<E: From<std::io::Error>>(work: impl Future<Output = Result<(), E>>) -> Result<(), E> {
+pub async fn run_interruptibly<E: From<std::io::Error>>(work: impl Future<Output = Result<(), E>>) -> Result<(), E> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let received = tokio::select! {
@@ -66,7 +66,7 @@ pub async fn interruptible<E: From<std::io::Error>>(work: impl Future<Output = R
 }
 
 /// Prints the error from `program`, if any, and returns its exit status.
-pub fn ended(program: &str, outcome: Result<(), impl Display>) -> ExitCode {
+pub fn exit_code(program: &str, outcome: Result<(), impl Display>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(line) => {

@@ -21,7 +21,7 @@ fn expect_scenario(number: u32) {
     for way in short_or_long(&scenario.ways[one..=one], scenario.ways) {
         let verdict = scenario.run(&programs(), *way);
         if let Some(failure) = verdict.failure {
-            panic!("scenario {number}, {} ({way}): {failure}\n{}", scenario.name, verdict.last_words);
+            panic!("scenario {number}, {} ({way}): {failure}\n{}", scenario.name, verdict.log_tails);
         }
     }
 }
@@ -74,7 +74,7 @@ fn the_lock_tester_finds_nothing_in_a_healthy_cluster() {
         let cluster = Cluster::start(&programs().server, 3)?;
         cluster.agree_on_any_view().await?;
         let hold = Duration::from_millis(200);
-        let settings = LockTestSettings { hold, ..LockTestSettings::new(cluster.endpoints()) };
+        let settings = LockTestSettings { hold_time: hold, ..LockTestSettings::new(cluster.endpoints()) };
         for number in 1..=5 {
             run_lock_test(number, &settings).await?;
         }
@@ -96,7 +96,7 @@ fn the_oracle_detects_two_clusters_granting_the_same_lock() {
         for (client, half) in (0..).zip(&halves) {
             half.agree_on_any_view().await?;
             let locks = LockClient::builder(half.endpoints()).connect().await?;
-            let entered = oracle.enter(client, locks.acquire("split", Mode::Exclusive).await?);
+            let entered = oracle.record_grant(client, locks.acquire("split", Mode::Exclusive).await?);
             verdicts.push(entered.is_ok());
             held.extend(entered);
         }

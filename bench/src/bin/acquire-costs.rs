@@ -43,7 +43,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    program::ended("acquire-costs", run(&Arguments::parse()))
+    program::exit_code("acquire-costs", run(&Arguments::parse()))
 }
 
 fn run(arguments: &Arguments) -> Checked<()> {

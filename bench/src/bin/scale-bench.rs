@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use plumeria_bench::scale_bench::{
-    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, run_cold_failovers, run_connection_storm,
-    run_crowd_process, run_many_clients, run_scale, run_tls, table,
+    ClientProcessFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, run_client_process, run_cold_failovers,
+    run_connection_storm, run_many_clients, run_scale, run_tls, table,
 };
-use plumeria_tests::lab::{Failure, last_words};
+use plumeria_tests::lab::{Failure, log_tail};
 use plumeria_tests::program;
 use test_cluster::machine::Machine;
 
@@ -93,16 +93,16 @@ enum Case {
 enum Role {
     /// A process with many sessions.
     #[command(hide = true)]
-    Crowd(CrowdFlags),
+    Crowd(ClientProcessFlags),
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let outcome = match &arguments.role {
-        Some(Role::Crowd(flags)) => run_crowd_process(flags),
+        Some(Role::Crowd(flags)) => run_client_process(flags),
         None => run(&arguments),
     };
-    program::ended("scale-bench", outcome)
+    program::exit_code("scale-bench", outcome)
 }
 
 fn run(arguments: &Arguments) -> Result<(), String> {
@@ -110,7 +110,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         return Err(format!("the case `{case:?}` needs --library rust").to_lowercase());
     }
     let scale = arguments.scale()?;
-    let machine = Machine::look();
+    let machine = Machine::current();
     let runtime = program::runtime()?;
     let load = format!("three members, all clients on the same machine, a log of {} MiB", scale.log_mib);
     let mut outcomes = Vec::new();
@@ -126,26 +126,27 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         (Case::Thousand, ManyClients::quick_failover(clients(1000))),
     ];
     for (_, case) in many.iter().filter(|(case, _)| arguments.includes(*case)) {
-        let case = case.clone().times(arguments.kills).library(arguments.library).idle(arguments.idle);
-        runtime.block_on(run_many_clients(&scale, &case, &mut report)).map_err(explained)?;
+        let case =
+            case.clone().with_repetitions(arguments.kills).with_library(arguments.library).with_idle(arguments.idle);
+        runtime.block_on(run_many_clients(&scale, &case, &mut report)).map_err(describe_failure)?;
     }
     let library = arguments.library;
     let count = clients(15_000);
     if arguments.includes(Case::Tls) {
-        runtime.block_on(run_tls(&scale, library, count, &mut report)).map_err(explained)?;
+        runtime.block_on(run_tls(&scale, library, count, &mut report)).map_err(describe_failure)?;
     }
     if arguments.includes(Case::Cold) {
-        runtime.block_on(run_cold_failovers(&scale, library, count, &mut report)).map_err(explained)?;
+        runtime.block_on(run_cold_failovers(&scale, library, count, &mut report)).map_err(describe_failure)?;
     }
     if arguments.includes(Case::Rush) {
-        runtime.block_on(run_connection_storm(&scale, library, count, &mut report)).map_err(explained)?;
+        runtime.block_on(run_connection_storm(&scale, library, count, &mut report)).map_err(describe_failure)?;
     }
     if !outcomes.is_empty() {
         println!("{}", goal_table(&machine, &load, &outcomes));
     }
     if arguments.includes(Case::Locks) {
-        let mut report = |row: &Row| eprintln!("{}: {}", row.what, row.figure);
-        let rows = runtime.block_on(run_scale(&scale, &mut report)).map_err(explained)?;
+        let mut report = |row: &Row| eprintln!("{}: {}", row.label, row.value);
+        let rows = runtime.block_on(run_scale(&scale, &mut report)).map_err(describe_failure)?;
         println!("{}", table(&machine, &load, &rows));
     }
     Ok(())
@@ -160,7 +161,7 @@ impl Arguments {
     fn scale(&self) -> Result<Scale, String> {
         let server = match &self.server {
             Some(server) => program::server(Some(server))?,
-            None => program::beside("lock-server")?,
+            None => program::sibling_binary("lock-server")?,
         };
         Ok(Scale {
             server,
@@ -169,7 +170,7 @@ impl Arguments {
             doomed_locks: self.doomed_locks,
             lease: Duration::from_secs(self.lease_seconds),
             log_mib: self.log_mib,
-            watch: Duration::from_secs(self.watch_seconds),
+            measurement_time: Duration::from_secs(self.watch_seconds),
             hand_overs: self.hand_overs,
             kills: self.kills.unwrap_or(5),
             pause: Duration::from_secs(self.pause_seconds),
@@ -177,6 +178,6 @@ impl Arguments {
     }
 }
 
-fn explained(failure: Failure) -> String {
-    format!("{failure}\n{}", last_words())
+fn describe_failure(failure: Failure) -> String {
+    format!("{failure}\n{}", log_tail())
 }

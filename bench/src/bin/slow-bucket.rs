@@ -13,7 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let delay = Duration::from_millis(delay_ms.parse()?);
     let server = S3Server::start(dir.as_ref());
-    let proxy = Proxy::before(&server.endpoint());
+    let proxy = Proxy::in_front_of(&server.endpoint());
     proxy.set_rule(move |_| Some(Fault::Delay(delay)));
     println!("{}", proxy.endpoint());
     for _ in std::io::stdin().lines() {

@@ -38,20 +38,28 @@ pub(super) struct Clients {
     /// Whether the processes have a low priority, because real clients run on other machines.
     pub(super) has_low_priority: bool,
     /// Whether all clients connect at the same moment.
-    pub(super) is_sudden: bool,
+    pub(super) connects_at_once: bool,
 }
 
 impl Clients {
     /// Clients with a connection each and the priority of the members. They connect one after the other.
     pub(super) fn new(library: Library, connections: u64, lease: Duration) -> Clients {
         let grace = Duration::ZERO;
-        Clients { library, connections, sessions_each: 1, lease, grace, has_low_priority: false, is_sudden: false }
+        Clients {
+            library,
+            connections,
+            sessions_each: 1,
+            lease,
+            grace,
+            has_low_priority: false,
+            connects_at_once: false,
+        }
     }
 
     /// Time between two new connections, of all processes together.
     fn spacing_us(&self) -> u64 {
         match self.library {
-            _ if self.is_sudden => 0,
+            _ if self.connects_at_once => 0,
             Library::Java => 10_000,
             _ if self.has_low_priority => 1000,
             _ => 2500,
@@ -79,7 +87,7 @@ impl Clients {
                 return Ok(command);
             }
         };
-        let Ok(path) = program::beside(name) else {
+        let Ok(path) = program::sibling_binary(name) else {
             return wrong(format!("{name} is missing: bench/run scale builds it"));
         };
         command.arg(path).args([connections.into(), lease_ms, spacing_us.into(), grace_ms].map(|it| it.to_string()));
@@ -96,7 +104,7 @@ impl Clients {
 
 /// The processes. They are killed when this is dropped.
 #[derive(Debug)]
-pub(super) struct Crowd(Vec<Process>);
+pub(super) struct ClientProcesses(Vec<Process>);
 
 #[derive(Debug)]
 struct Process {
@@ -105,11 +113,11 @@ struct Process {
     stdout: Lines<BufReader<ChildStdout>>,
 }
 
-impl Crowd {
+impl ClientProcesses {
     /// Opens the sessions, each with one lock. The running program must have the subcommand `crowd`.
-    pub(super) async fn open(cluster: &Cluster, clients: Clients) -> Checked<(Crowd, Tally)> {
+    pub(super) async fn open(cluster: &Cluster, clients: Clients) -> Checked<(ClientProcesses, Tally)> {
         let count = clients.connections.div_ceil(CONNECTIONS_PER_PROCESS);
-        let mut crowd = Crowd(Vec::new());
+        let mut crowd = ClientProcesses(Vec::new());
         for number in 0..count {
             let connections = (clients.connections + number) / count;
             let mut command = clients.command(cluster, connections, count * clients.spacing_us())?;

@@ -25,7 +25,7 @@ const CONCURRENT_OPENS: usize = 8;
 
 /// Settings of one process.
 #[derive(Clone, Debug, Args)]
-pub struct CrowdFlags {
+pub struct ClientProcessFlags {
     #[arg(long, value_delimiter = ',')]
     endpoints: Vec<String>,
     #[arg(long)]
@@ -104,7 +104,7 @@ struct Holder {
 ///
 /// # Errors
 /// The system refuses a runtime, or the input is not an order.
-pub fn run_crowd_process(flags: &CrowdFlags) -> Result<(), String> {
+pub fn run_client_process(flags: &ClientProcessFlags) -> Result<(), String> {
     let runtime = program::runtime()?;
     let clerks = ClerkThread::start().map_err(|error| error.to_string())?;
     let builder = on_thread(LockClient::builder(&flags.endpoints).name("crowd"), &clerks);
@@ -132,7 +132,7 @@ fn print(tallies: Vec<Tally>) -> Result<(), String> {
 }
 
 /// Opens the sessions of one connection.
-async fn open_connection(flags: &CrowdFlags, builder: &Builder, number: u32) -> Vec<(Option<Holder>, Tally)> {
+async fn open_connection(flags: &ClientProcessFlags, builder: &Builder, number: u32) -> Vec<(Option<Holder>, Tally)> {
     sleep(Duration::from_micros(flags.spacing_us) * number).await;
     let first = Holder::open(flags, builder.clone()).await;
     let mut opened = Vec::new();
@@ -145,7 +145,7 @@ async fn open_connection(flags: &CrowdFlags, builder: &Builder, number: u32) -> 
 }
 
 impl Holder {
-    async fn open(flags: &CrowdFlags, builder: Builder) -> (Option<Holder>, Tally) {
+    async fn open(flags: &ClientProcessFlags, builder: Builder) -> (Option<Holder>, Tally) {
         let began = Instant::now();
         let opened = async {
             let client = builder.connect().await.map_err(|error| error.to_string())?;

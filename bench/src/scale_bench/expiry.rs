@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use lock_protocol::{Activity, LockServiceClient, Query, QueryAnswer};
 use wire::{Hello, Role};
 
-use super::probe::{Probe, ms};
+use super::probe::{Probe, format_ms};
 use super::run::Scale;
-use super::sessions::{prefix, session, take};
+use super::sessions::{acquire_locks, open_session, prefix};
 use super::table::Row;
 use plumeria_tests::lab::{Checked, Cluster, Failure, wrong};
 
@@ -20,9 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const EXPIRY_MAX: Duration = Duration::from_secs(120);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn expiry(scale: &Scale, cluster: &Cluster, primary: u64) -> Checked<Vec<Row>> {
-    let doomed = session(&cluster.endpoints(), "doomed".into(), LEASE).await?;
-    take(&doomed, NUMBER, scale.doomed_locks).await?;
+pub(super) async fn measure_expiry(scale: &Scale, cluster: &Cluster, primary: u64) -> Checked<Vec<Row>> {
+    let doomed = open_session(&cluster.endpoints(), "doomed".into(), LEASE).await?;
+    acquire_locks(&doomed, NUMBER, scale.doomed_locks).await?;
     let primary = dial(&cluster.endpoint(primary)).await?;
     let probe = Probe::start(&cluster.endpoints())?;
     let before = read_activity(&primary).await?;
@@ -47,8 +47,8 @@ pub(super) async fn expiry(scale: &Scale, cluster: &Cluster, primary: u64) -> Ch
     probe.stop()?;
     let locks = scale.doomed_locks;
     Ok(vec![
-        Row::new(format!("expiry of a session with {locks} locks, until the last is free"), ms(took)),
-        Row::new("acquires of another client meanwhile", meanwhile.tail()),
+        Row::new(format!("expiry of a session with {locks} locks, until the last is free"), format_ms(took)),
+        Row::new("acquires of another client meanwhile", meanwhile.summary()),
     ])
 }
 

@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::crowd::{Clients, Crowd, Library};
+use super::crowd::{ClientProcesses, Clients, Library};
 use super::crowd_process::{Order, Tally};
-use super::outage::{Change, HANG_MIN, any_primary};
-use super::probe::{Latencies, ms};
+use super::outage::{HANG_MIN, PrimaryChange, any_primary};
+use super::probe::{Latencies, format_ms};
 use super::run::{Scale, start};
 use super::table::Outcome;
-use super::usage::{Idle, memory_bytes};
+use super::usage::{IdleUsage, memory_bytes};
 use plumeria_tests::lab::{Checked, Cluster};
 
 /// Sessions per shared connection.
@@ -37,9 +37,9 @@ pub struct ManyClients {
     sessions_each: u64,
     /// Value of the members' `--max-connections`.
     limit: Option<u64>,
-    failures: &'static [Change],
+    failures: &'static [PrimaryChange],
     /// How many times each kind of failure is injected.
-    times: u64,
+    repetitions: u64,
     served_within: Duration,
 }
 
@@ -52,8 +52,8 @@ impl ManyClients {
             connections: clients,
             sessions_each: 1,
             limit: None,
-            failures: &[Change::Kill, Change::Hang],
-            times: 5,
+            failures: &[PrimaryChange::Kill, PrimaryChange::Hang],
+            repetitions: 5,
             served_within: Duration::from_secs(5),
         }
     }
@@ -66,30 +66,30 @@ impl ManyClients {
 
     /// Twice as many clients as the members accept. The primary fails only if [`ManyClients::times`] is set.
     pub fn beyond_limit(clients: u64) -> ManyClients {
-        ManyClients { limit: Some(clients / 2), times: 0, ..ManyClients::own_connections(clients) }
+        ManyClients { limit: Some(clients / 2), repetitions: 0, ..ManyClients::own_connections(clients) }
     }
 
     /// Fewer clients, which must be served sooner after a kill.
     pub fn quick_failover(clients: u64) -> ManyClients {
         let served_within = Duration::from_millis(600);
-        ManyClients { failures: &[Change::Kill], served_within, ..ManyClients::own_connections(clients) }
+        ManyClients { failures: &[PrimaryChange::Kill], served_within, ..ManyClients::own_connections(clients) }
     }
 
     /// Sets how many times each kind of failure is injected. `None` keeps the default.
     #[must_use]
-    pub fn times(self, times: Option<u64>) -> ManyClients {
-        ManyClients { times: times.unwrap_or(self.times), ..self }
+    pub fn with_repetitions(self, times: Option<u64>) -> ManyClients {
+        ManyClients { repetitions: times.unwrap_or(self.repetitions), ..self }
     }
 
     /// Sets the client library. Only the Rust library can share connections.
     #[must_use]
-    pub fn library(self, library: Library) -> ManyClients {
+    pub fn with_library(self, library: Library) -> ManyClients {
         ManyClients { library, ..self }
     }
 
     /// Sets whether the sessions stay idle while the primary fails.
     #[must_use]
-    pub fn idle(self, is_idle: bool) -> ManyClients {
+    pub fn with_idle(self, is_idle: bool) -> ManyClients {
         ManyClients { is_idle, ..self }
     }
 
@@ -122,23 +122,23 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
     let began = Instant::now();
     let clients = Clients::new(case.library, case.connections, scale.lease);
     let clients = Clients { sessions_each: case.sessions_each, has_low_priority: true, ..clients };
-    let (mut crowd, opened) = Crowd::open(&cluster, clients).await?;
-    report(admission(case, &opened, began.elapsed()));
+    let (mut crowd, opened) = ClientProcesses::open(&cluster, clients).await?;
+    report(admission_outcome(case, &opened, began.elapsed()));
     let mut disturbed = Instant::now();
     if case.sessions_each > 1 {
-        report(idle(scale, case, &cluster).await?);
+        report(measure_idle(scale, case, &cluster).await?);
     }
-    let changes: &[Change] = if case.times > 0 { case.failures } else { &[] };
+    let changes: &[PrimaryChange] = if case.repetitions > 0 { case.failures } else { &[] };
     for change in changes {
         let mut times = Vec::new();
         let mut served = Tally::default();
         let mut views = 0;
-        for _ in 0..case.times {
+        for _ in 0..case.repetitions {
             cluster.agree(&any_primary()).await?;
             sleep(scale.pause).await;
             let before = cluster.agree(&any_primary()).await?;
             disturbed = Instant::now();
-            cluster.signal(before.primary, if *change == Change::Kill { Signal::KILL } else { Signal::STOP })?;
+            cluster.signal(before.primary, if *change == PrimaryChange::Kill { Signal::KILL } else { Signal::STOP })?;
             if case.is_idle {
                 sleep(scale.lease).await;
                 served = crowd.execute(Order::CheckGuard).await?;
@@ -147,9 +147,9 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
             }
             times.push(disturbed.elapsed());
             let others: Vec<u64> = cluster.live().into_iter().filter(|id| *id != before.primary).collect();
-            views = views.max(view(&cluster, &others).await.saturating_sub(before.view));
-            if *change == Change::Kill {
-                cluster.ended(before.primary).await?;
+            views = views.max(latest_view(&cluster, &others).await.saturating_sub(before.view));
+            if *change == PrimaryChange::Kill {
+                cluster.wait_for_exit(before.primary).await?;
                 cluster.launch(before.primary)?;
             } else {
                 sleep(HANG_MIN.saturating_sub(disturbed.elapsed())).await;
@@ -163,11 +163,11 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
             continue;
         }
         let times = Latencies::new(times);
-        let time = if case.times == 1 { ms(times.longest()) } else { times.median_and_max() };
+        let time = if case.repetitions == 1 { format_ms(times.longest()) } else { times.median_and_max() };
         report(Outcome::new(
             what,
-            format!("all are served within {}", ms(case.served_within)),
-            format!("{time}; view changes: {views}{}", failures(&served)),
+            format!("all are served within {}", format_ms(case.served_within)),
+            format!("{time}; view changes: {views}{}", describe_failures(&served)),
             served.failed == 0 && times.longest() <= case.served_within,
         ));
     }
@@ -179,21 +179,26 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
 }
 
 /// The latest view known to any of these members.
-pub(super) async fn view(cluster: &Cluster, members: &[u64]) -> u64 {
+pub(super) async fn latest_view(cluster: &Cluster, members: &[u64]) -> u64 {
     let statuses = futures::future::join_all(members.iter().map(|id| cluster.status(*id))).await;
     statuses.into_iter().filter_map(|status| Some(status?.view?.id)).max().unwrap_or_default()
 }
 
-fn admission(case: &ManyClients, opened: &Tally, took: Duration) -> Outcome {
+fn admission_outcome(case: &ManyClients, opened: &Tally, took: Duration) -> Outcome {
     let what = format!("{}, start", case.title());
     let figure = format!("{} hold a lock after {:.1} s", opened.succeeded, took.as_secs_f64());
     let Some(limit) = case.limit else {
-        return Outcome::new(what, "all get a lock", figure + &failures(opened), opened.succeeded == case.sessions());
+        return Outcome::new(
+            what,
+            "all get a lock",
+            figure + &describe_failures(opened),
+            opened.succeeded == case.sessions(),
+        );
     };
     let figure = format!(
         "{figure}; {} are refused within {}, {} of them with a message that names the limit",
         opened.failed,
-        ms(Duration::from_millis(opened.slowest_failure_ms)),
+        format_ms(Duration::from_millis(opened.slowest_failure_ms)),
         opened.limited
     );
     if let Some(example) = &opened.example {
@@ -203,10 +208,10 @@ fn admission(case: &ManyClients, opened: &Tally, took: Duration) -> Outcome {
     Outcome::new(what, "the extra ones get a clear refusal", figure, met)
 }
 
-async fn idle(scale: &Scale, case: &ManyClients, cluster: &Cluster) -> Checked<Outcome> {
+async fn measure_idle(scale: &Scale, case: &ManyClients, cluster: &Cluster) -> Checked<Outcome> {
     let primary = cluster.agree(&any_primary()).await?.primary;
     let bytes = memory_bytes(cluster, primary).await?;
-    let share = Idle::watch(cluster, primary, scale.watch.min(CPU_SAMPLE_MAX)).await?.share;
+    let share = IdleUsage::measure(cluster, primary, scale.measurement_time.min(CPU_SAMPLE_MAX)).await?.core_share;
     Ok(Outcome::new(
         format!("{}, idle primary", case.title()),
         format!("less than {:.0} % of a core and {} MiB", IDLE_SHARE_MAX * 100.0, IDLE_BYTES_MAX >> 20),
@@ -215,6 +220,6 @@ async fn idle(scale: &Scale, case: &ManyClients, cluster: &Cluster) -> Checked<O
     ))
 }
 
-pub(super) fn failures(tally: &Tally) -> String {
+pub(super) fn describe_failures(tally: &Tally) -> String {
     tally.example.as_ref().map(|why| format!("; {} failed, for example: {why}", tally.failed)).unwrap_or_default()
 }

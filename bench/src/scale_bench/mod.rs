@@ -29,7 +29,7 @@ mod tls_crowds;
 mod usage;
 
 pub use crowd::Library;
-pub use crowd_process::{CrowdFlags, run_crowd_process};
+pub use crowd_process::{ClientProcessFlags, run_client_process};
 pub use many_clients::{ManyClients, run_many_clients};
 pub use run::{Scale, run_scale};
 pub use table::{Outcome, Row, goal_table, table};

@@ -12,7 +12,7 @@ use super::probe::{Latencies, Probe};
 use super::run::{REPLICAS, Scale};
 use super::sessions::Sessions;
 use super::table::Row;
-use plumeria_tests::lab::{Blow, Checked, Cluster, Expected, views, wrong};
+use plumeria_tests::lab::{Checked, Cluster, ExpectedView, StopSignal, views, wrong};
 
 /// Maximum number of rejected requests. A change is rejected if another view change got there first.
 const REJECTIONS_MAX: u64 = 10;
@@ -22,7 +22,7 @@ pub(super) const HANG_MIN: Duration = Duration::from_secs(3);
 
 /// How the primary is changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum PrimaryChange {
     /// `lockctl members promote`.
     Promote,
     /// SIGTERM and a restart, as in a rolling restart.
@@ -34,31 +34,31 @@ pub(super) enum Change {
     Hang,
 }
 
-impl Change {
+impl PrimaryChange {
     pub(super) fn name(self) -> &'static str {
         match self {
-            Change::Promote => "hand-over by command",
-            Change::Restart => "clean stop of the primary (rolling restart)",
-            Change::Kill => "SIGKILL of the primary",
-            Change::Hang => "SIGSTOP of the primary",
+            PrimaryChange::Promote => "hand-over by command",
+            PrimaryChange::Restart => "clean stop of the primary (rolling restart)",
+            PrimaryChange::Kill => "SIGKILL of the primary",
+            PrimaryChange::Hang => "SIGSTOP of the primary",
         }
     }
 }
 
 /// Expects all members to be active, with any of them as the primary.
-pub(super) fn any_primary() -> Expected {
+pub(super) fn any_primary() -> ExpectedView {
     views(1..=u64::MAX, 1..=REPLICAS)
 }
 
 /// Changes the primary several times and returns the measured rows.
-pub(super) async fn outages(
+pub(super) async fn measure_outages(
     cluster: &mut Cluster,
     mut sessions: Option<&mut Sessions>,
-    change: Change,
+    change: PrimaryChange,
     scale: &Scale,
     who: &str,
 ) -> Checked<Vec<Row>> {
-    let times = scale.times(change);
+    let times = scale.repetitions(change);
     let probe = Probe::start(&cluster.endpoints())?;
     let mut gaps = Vec::new();
     let mut all_served = Vec::new();
@@ -82,9 +82,9 @@ pub(super) async fn outages(
         }
         gaps.push(probe.since(mark).await?.longest());
         match change {
-            Change::Promote => {}
-            Change::Restart | Change::Kill => cluster.launch(primary)?,
-            Change::Hang => {
+            PrimaryChange::Promote => {}
+            PrimaryChange::Restart | PrimaryChange::Kill => cluster.launch(primary)?,
+            PrimaryChange::Hang => {
                 tokio::time::sleep(HANG_MIN.saturating_sub(began.elapsed())).await;
                 cluster.signal(primary, Signal::CONT)?;
             }
@@ -105,12 +105,12 @@ pub(super) async fn outages(
 }
 
 /// Changes the primary. Returns the reason if the request was rejected.
-async fn change_primary(cluster: &mut Cluster, primary: u64, change: Change) -> Checked<Option<String>> {
+async fn change_primary(cluster: &mut Cluster, primary: u64, change: PrimaryChange) -> Checked<Option<String>> {
     match change {
-        Change::Kill => cluster.stop(primary, Blow::Kill).await.map(|()| None),
-        Change::Hang => cluster.signal(primary, Signal::STOP).map(|()| None),
-        Change::Restart => cluster.stop(primary, Blow::Term).await.map(|()| None),
-        Change::Promote => {
+        PrimaryChange::Kill => cluster.stop(primary, StopSignal::Kill).await.map(|()| None),
+        PrimaryChange::Hang => cluster.signal(primary, Signal::STOP).map(|()| None),
+        PrimaryChange::Restart => cluster.stop(primary, StopSignal::Term).await.map(|()| None),
+        PrimaryChange::Promote => {
             let change = MemberChange::Promote { member: primary % REPLICAS + 1 };
             Ok(match change_members(&cluster.endpoint(primary), None, change).await {
                 Ok(Ok(_)) => None,

@@ -104,29 +104,29 @@ impl Latencies {
     }
 
     /// The quantile at `share`, or zero if there are no samples.
-    pub(super) fn at(&self, share: f64) -> Duration {
+    pub(super) fn quantile(&self, share: f64) -> Duration {
         let last = self.0.len().saturating_sub(1);
         self.0.get(((self.0.len() as f64 * share) as usize).min(last)).copied().unwrap_or_default()
     }
 
     pub(super) fn longest(&self) -> Duration {
-        self.at(1.0)
+        self.quantile(1.0)
     }
 
     /// Median, 99th percentile and maximum, for use with many samples.
-    pub(super) fn tail(&self) -> String {
-        let [middle, most, longest] = [self.at(0.5), self.at(0.99), self.longest()].map(ms);
+    pub(super) fn summary(&self) -> String {
+        let [middle, most, longest] = [self.quantile(0.5), self.quantile(0.99), self.longest()].map(format_ms);
         format!("p50 {middle}, p99 {most}, longest {longest} of {}", self.0.len())
     }
 
     /// Median and maximum, for use with few samples.
     pub(super) fn median_and_max(&self) -> String {
-        format!("median {}, worst {} of {}", ms(self.at(0.5)), ms(self.longest()), self.0.len())
+        format!("median {}, worst {} of {}", format_ms(self.quantile(0.5)), format_ms(self.longest()), self.0.len())
     }
 }
 
 /// Formats a duration in ms.
-pub(super) fn ms(time: Duration) -> String {
+pub(super) fn format_ms(time: Duration) -> String {
     let ms = time.as_secs_f64() * 1e3;
     if ms < 10.0 { format!("{ms:.1} ms") } else { format!("{ms:.0} ms") }
 }
@@ -139,7 +139,8 @@ mod tests {
     fn a_percentile_is_one_of_the_measured_times() {
         let times = Latencies::new((1..=100).rev().map(Duration::from_millis).collect());
         assert_eq!(
-            [times.at(0.0), times.at(0.5), times.at(0.99), times.longest()].map(|time| time.as_millis()),
+            [times.quantile(0.0), times.quantile(0.5), times.quantile(0.99), times.longest()]
+                .map(|time| time.as_millis()),
             [1, 51, 100, 100]
         );
         assert_eq!(Latencies::new(Vec::new()).longest(), Duration::ZERO);

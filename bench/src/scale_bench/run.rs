@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use lock_client::{LockClient, Mode};
 
-use super::expiry::{expiry, member_activity};
-use super::outage::{Change, any_primary, outages};
+use super::expiry::{measure_expiry, member_activity};
+use super::outage::{PrimaryChange, any_primary, measure_outages};
 use super::probe::Probe;
 use super::sessions::Sessions;
 use super::table::Row;
-use super::usage::{Idle, memory_bytes, snapshots};
+use super::usage::{IdleUsage, memory_bytes, snapshots};
 use plumeria_tests::lab::{Checked, Cluster, Failure};
 
 /// Number of members.
@@ -40,7 +40,7 @@ pub struct Scale {
     /// Log size in MiB.
     pub log_mib: u64,
     /// Duration of each CPU measurement, and minimum time spent measuring acquires during snapshots.
-    pub watch: Duration,
+    pub measurement_time: Duration,
     /// Number of handovers and of clean restarts. Each is measured with one client and with all clients.
     pub hand_overs: u64,
     /// How many times the primary is killed, and how many times it is paused, with all clients.
@@ -51,10 +51,10 @@ pub struct Scale {
 }
 
 impl Scale {
-    pub(super) fn times(&self, change: Change) -> u64 {
+    pub(super) fn repetitions(&self, change: PrimaryChange) -> u64 {
         match change {
-            Change::Promote | Change::Restart => self.hand_overs,
-            Change::Kill | Change::Hang => self.kills,
+            PrimaryChange::Promote | PrimaryChange::Restart => self.hand_overs,
+            PrimaryChange::Kill | PrimaryChange::Hang => self.kills,
         }
     }
 }
@@ -73,19 +73,19 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
         rows.extend(new);
     };
     let primary = cluster.agree(&any_primary()).await?.primary;
-    add(vec![Idle::watch(&cluster, primary, scale.watch).await?.row("without sessions")]);
+    add(vec![IdleUsage::measure(&cluster, primary, scale.measurement_time).await?.row("without sessions")]);
     // With one client, we only measure planned changes here. Primary failures are covered by the comparison with other
     // lock services.
-    for change in [Change::Promote, Change::Restart] {
-        add(outages(&mut cluster, None, change, scale, "one client").await?);
+    for change in [PrimaryChange::Promote, PrimaryChange::Restart] {
+        add(measure_outages(&mut cluster, None, change, scale, "one client").await?);
     }
     let mut sessions = fill(scale, &cluster, &mut add).await?;
     add(measure_during_snapshots(scale, &cluster).await?);
     let primary = cluster.agree(&any_primary()).await?.primary;
-    add(expiry(scale, &cluster, primary).await?);
+    add(measure_expiry(scale, &cluster, primary).await?);
     let who = format!("{} sessions", sessions.len());
-    for change in [Change::Promote, Change::Restart, Change::Kill, Change::Hang] {
-        add(outages(&mut cluster, Some(&mut sessions), change, scale, &who).await?);
+    for change in [PrimaryChange::Promote, PrimaryChange::Restart, PrimaryChange::Kill, PrimaryChange::Hang] {
+        add(measure_outages(&mut cluster, Some(&mut sessions), change, scale, &who).await?);
     }
     check_all_locks_held(scale, &cluster, &sessions).await?;
     sessions.abandon();
@@ -112,7 +112,7 @@ async fn fill(scale: &Scale, cluster: &Cluster, add: &mut impl FnMut(Vec<Row>)) 
     let empty = memory_bytes(cluster, primary).await?;
     let sessions = Sessions::connect(&cluster.endpoints(), scale.sessions, scale.lease)?;
     let open = memory_bytes(cluster, primary).await?;
-    let idle = Idle::watch(cluster, primary, scale.watch).await?;
+    let idle = IdleUsage::measure(cluster, primary, scale.measurement_time).await?;
     let count = sessions.len();
     let locks = sessions.len() * scale.locks_each;
     add(vec![
@@ -123,10 +123,10 @@ async fn fill(scale: &Scale, cluster: &Cluster, add: &mut impl FnMut(Vec<Row>)) 
         idle.row(&format!("{count} idle sessions without locks, lease {:?}", scale.lease)),
     ]);
     let began = Instant::now();
-    sessions.take(scale.locks_each).await?;
+    sessions.acquire_locks(scale.locks_each).await?;
     let took = began.elapsed();
     let agreed = cluster.agree(&any_primary()).await?;
-    let idle = Idle::watch(cluster, agreed.primary, scale.watch).await?;
+    let idle = IdleUsage::measure(cluster, agreed.primary, scale.measurement_time).await?;
     let mut backup = 0;
     for id in (1..=REPLICAS).filter(|id| *id != agreed.primary) {
         backup = backup.max(memory_bytes(cluster, id).await?);
@@ -165,7 +165,7 @@ async fn measure_during_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<V
     let mut numbers = 0..;
     // A slow machine needs several periods to fill the log.
     loop {
-        let until = Instant::now() + scale.watch;
+        let until = Instant::now() + scale.measurement_time;
         let period = numbers.by_ref().take_while(|_| Instant::now() < until);
         stream::iter(period).map(&acquire).buffer_unordered(LOAD_CONCURRENCY as usize).try_collect::<()>().await?;
         if snapshots(cluster, primary)?.0 > before || started.elapsed() >= SNAPSHOT_WAIT_MAX {
@@ -182,13 +182,13 @@ async fn measure_during_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<V
     }
     Ok(vec![Row::new(
         format!("acquires under load while {} snapshots were taken, the last in {seconds:.1} s", after - before),
-        latencies.tail(),
+        latencies.summary(),
     )])
 }
 
 /// Checks that no session has lost a lock.
 async fn check_all_locks_held(scale: &Scale, cluster: &Cluster, sessions: &Sessions) -> Checked<()> {
-    let primary = cluster.settle(&any_primary()).await?.primary;
+    let primary = cluster.agree_on_state(&any_primary()).await?.primary;
     let held = member_activity(cluster, primary).await?;
     let locks = sessions.len() * scale.locks_each + sessions.extra_locks();
     if held.sessions != sessions.len() || held.locks != locks {

@@ -41,8 +41,8 @@ impl Sessions {
     }
 
     /// Makes each session acquire and keep this many locks.
-    pub(super) async fn take(&self, locks_each: u64) -> Checked<()> {
-        let each = (0..).zip(&self.sessions).map(|(number, session)| take(session, number, locks_each));
+    pub(super) async fn acquire_locks(&self, locks_each: u64) -> Checked<()> {
+        let each = (0..).zip(&self.sessions).map(|(number, session)| acquire_locks(session, number, locks_each));
         stream::iter(each).buffer_unordered(CONCURRENT_SESSIONS).try_collect().await
     }
 
@@ -80,18 +80,18 @@ fn open_with_low_priority(endpoints: &[String], count: u64, lease: Duration) -> 
         eprintln!("the sessions' threads do not give way: {error}");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let one = |number| session(endpoints, format!("sessions-{number}"), lease);
+    let one = |number| open_session(endpoints, format!("sessions-{number}"), lease);
     runtime.block_on(stream::iter(0..count).map(one).buffer_unordered(CONCURRENT_OPENS).try_collect())
 }
 
 /// Opens a session that keeps all its locks.
-pub(super) async fn session(endpoints: &[String], name: String, lease: Duration) -> Checked<LockClient> {
+pub(super) async fn open_session(endpoints: &[String], name: String, lease: Duration) -> Checked<LockClient> {
     let builder = LockClient::builder(endpoints).name(name).lease(lease).connect_timeout(CONNECT_TIMEOUT);
     Ok(builder.cache(LOCKS_MAX, IDLE_MAX).connect().await?)
 }
 
 /// Acquires `locks` locks with 32-byte names.
-pub(super) async fn take(session: &LockClient, number: u64, locks: u64) -> Checked<()> {
+pub(super) async fn acquire_locks(session: &LockClient, number: u64, locks: u64) -> Checked<()> {
     let each = (0..locks).map(|lock| acquire_one(session, format!("{}{lock:014}", prefix(number))));
     stream::iter(each).buffer_unordered(IN_FLIGHT).try_collect().await
 }

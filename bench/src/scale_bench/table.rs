@@ -6,14 +6,14 @@ use test_cluster::machine::Machine;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// What was measured.
-    pub what: String,
+    pub label: String,
     /// Result with its unit.
-    pub figure: String,
+    pub value: String,
 }
 
 impl Row {
     pub(super) fn new(what: impl Into<String>, figure: impl Into<String>) -> Row {
-        Row { what: what.into(), figure: figure.into() }
+        Row { label: what.into(), value: figure.into() }
     }
 }
 
@@ -21,30 +21,30 @@ impl Row {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// What was measured.
-    pub what: String,
+    pub label: String,
     /// The goal, with its unit.
     pub goal: String,
     /// Result with its unit.
-    pub figure: String,
+    pub value: String,
     /// Whether the result meets the goal.
-    pub met: bool,
+    pub meets_goal: bool,
 }
 
 impl Outcome {
     pub(super) fn new(what: impl Into<String>, goal: impl Into<String>, figure: String, met: bool) -> Outcome {
-        Outcome { what: what.into(), goal: goal.into(), figure, met }
+        Outcome { label: what.into(), goal: goal.into(), value: figure, meets_goal: met }
     }
 
     /// Formats the outcome as a Markdown table row.
     pub fn line(&self) -> String {
-        let verdict = if self.met { "yes" } else { "**no**" };
-        format!("| {} | {} | {} | {verdict} |", self.what, self.goal, self.figure)
+        let verdict = if self.meets_goal { "yes" } else { "**no**" };
+        format!("| {} | {} | {} | {verdict} |", self.label, self.goal, self.value)
     }
 }
 
 /// Formats the rows as Markdown, preceded by a line that describes the machine.
 pub fn table(machine: &Machine, load: &str, rows: &[Row]) -> String {
-    let rows: String = rows.iter().map(|row| format!("| {} | {} |\n", row.what, row.figure)).collect();
+    let rows: String = rows.iter().map(|row| format!("| {} | {} |\n", row.label, row.value)).collect();
     format!("{}\n\n| what | figure |\n|---|---|\n{rows}", heading(machine, load))
 }
 

@@ -15,22 +15,22 @@ const TICK_MS: u64 = 10;
 
 /// A member's CPU usage over a period, and the keep-alives that it answered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Idle {
+pub(super) struct IdleUsage {
     /// Fraction of one core.
-    pub(super) share: f64,
+    pub(super) core_share: f64,
     pub(super) keep_alives_per_s: f64,
 }
 
-impl Idle {
+impl IdleUsage {
     /// Measures a member for the given time.
-    pub(super) async fn watch(cluster: &Cluster, id: u64, time: Duration) -> Checked<Idle> {
+    pub(super) async fn measure(cluster: &Cluster, id: u64, time: Duration) -> Checked<IdleUsage> {
         let began = Instant::now();
         let cpu = cpu_time(cluster, id)?;
         let keep_alives = keep_alives(cluster, id)?;
         sleep(time).await;
         let elapsed = began.elapsed().as_secs_f64();
-        Ok(Idle {
-            share: (cpu_time(cluster, id)? - cpu).as_secs_f64() / elapsed,
+        Ok(IdleUsage {
+            core_share: (cpu_time(cluster, id)? - cpu).as_secs_f64() / elapsed,
             keep_alives_per_s: (self::keep_alives(cluster, id)? - keep_alives) / elapsed,
         })
     }
@@ -38,7 +38,7 @@ impl Idle {
     pub(super) fn row(self, when: &str) -> Row {
         Row::new(
             format!("CPU of the primary, {when}"),
-            format!("{:.1} % of a core, {:.0} keep-alives/s", self.share * 100.0, self.keep_alives_per_s),
+            format!("{:.1} % of a core, {:.0} keep-alives/s", self.core_share * 100.0, self.keep_alives_per_s),
         )
     }
 }

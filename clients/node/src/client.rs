@@ -13,7 +13,7 @@ use lock_client::{LockName, PermitSize, Ticket};
 use napi_derive::napi;
 use plumeria::binding::{self, Error, ErrorKind, Held, Job, PendingRevocation, Purpose, Request, Wait, Watch};
 
-use crate::errors::{Code, thrown};
+use crate::errors::{Code, to_js_error};
 use crate::operations::{Operations, Pending};
 use crate::rows::{Change, Decision, Ending, Grant, LockState, Loss, Observed, Revoked, SemaphoreState, SessionEvent};
 use crate::settings::{Arguments, Schedule, from_ms, outage_grace, to_ms};
@@ -40,7 +40,7 @@ impl Client {
     pub fn new(operations: &Operations, arguments: Arguments) -> napi::Result<Self, Code> {
         Ok(Client {
             has_revoke_hook: arguments.has_revoke_hook,
-            client: binding::Client::new(arguments.settings().map_err(thrown)?),
+            client: binding::Client::new(arguments.settings().map_err(to_js_error)?),
             pending: operations.pending.clone(),
             held: Table::new(),
             watches: Table::new(),
@@ -133,7 +133,7 @@ impl Client {
     /// Returns the name of the ticket's lock.
     #[napi]
     pub fn name_in(&self, ticket: String) -> napi::Result<String, Code> {
-        Ok(ticket.parse::<Ticket>().map_err(Error::invalid).map_err(thrown)?.name().to_string())
+        Ok(ticket.parse::<Ticket>().map_err(Error::invalid).map_err(to_js_error)?.name().to_string())
     }
 
     #[napi]
@@ -252,7 +252,7 @@ impl Client {
     /// Returns whether the library would have to wait to confirm a step. Throws if the confirmation would fail.
     #[napi]
     pub fn must_wait(&self, key: Key) -> napi::Result<bool, Code> {
-        self.with_held(key, |held| Ok(held.confirm_step().now_or_never().transpose()?.is_none())).map_err(thrown)
+        self.with_held(key, |held| Ok(held.confirm_step().now_or_never().transpose()?.is_none())).map_err(to_js_error)
     }
 
     /// The values of `confirmation` are defined in `lib/native.d.ts`.
@@ -339,7 +339,7 @@ impl Client {
     /// Returns the key of the watch.
     #[napi]
     pub fn watch(&self, name: String, is_prefix: bool) -> napi::Result<Key, Code> {
-        Ok(self.watches.add(self.client.watch(name, is_prefix).map_err(thrown)?))
+        Ok(self.watches.add(self.client.watch(name, is_prefix).map_err(to_js_error)?))
     }
 
     #[napi]
@@ -420,11 +420,11 @@ impl Client {
         T: napi::bindgen_prelude::ToNapiValue + 'static,
         F: Future<Output = Result<T, Error>> + 'static,
     {
-        Ok(self.pending.start(make().map_err(thrown)?))
+        Ok(self.pending.start(make().map_err(to_js_error)?))
     }
 
     fn with_held<T>(&self, key: Key, use_it: impl FnOnce(&mut Held) -> Result<T, Error>) -> Result<T, Error> {
-        self.held.with(key, use_it).unwrap_or_else(|| Err(released()))
+        self.held.with(key, use_it).unwrap_or_else(|| Err(released_error()))
     }
 }
 
@@ -448,6 +448,6 @@ fn check_not_lost(held: &Held) -> Result<(), Error> {
     if held.is_lost() { Err(held.loss()) } else { Ok(()) }
 }
 
-fn released() -> Error {
+fn released_error() -> Error {
     Error::new(ErrorKind::Lost, "the lock was released")
 }

@@ -7,7 +7,7 @@ use plumeria::binding::{Error, ErrorKind};
 pub(crate) type Code = String;
 
 /// Converts an error to the one that JavaScript catches.
-pub(crate) fn thrown(error: Error) -> napi::Error<Code> {
+pub(crate) fn to_js_error(error: Error) -> napi::Error<Code> {
     // A transfer went unanswered. The application can use the ticket to get the lock back.
     if let Some(ticket) = error.ticket() {
         return napi::Error::new(format!("unknown/{ticket}"), error.message());

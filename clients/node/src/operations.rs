@@ -11,7 +11,7 @@ use napi::{Env, Status, Unknown};
 use napi_derive::napi;
 use plumeria::binding::{Error, ErrorKind, Mutex};
 
-use crate::errors::{Code, thrown};
+use crate::errors::{Code, to_js_error};
 use crate::table::{Key, Table};
 
 /// Converts the result of a future.
@@ -39,12 +39,12 @@ pub struct Operations {
     doorbell: Arc<Mutex<Doorbell>>,
 }
 
-struct Ring {
+struct DoorbellWaker {
     doorbell: Arc<Mutex<Doorbell>>,
     key: Key,
 }
 
-impl Wake for Ring {
+impl Wake for DoorbellWaker {
     fn wake(self: Arc<Self>) {
         // The queue is unbounded, because an operation rings only as often as it is polled. The call fails only if the
         // event loop has exited.
@@ -64,14 +64,14 @@ impl Operations {
     /// Returns `[result]`, or null if `wake` will be called later.
     #[napi]
     pub fn poll<'env>(&self, env: &'env Env, key: Key) -> napi::Result<Option<Vec<Unknown<'env>>>, Code> {
-        let waker = Waker::from(Arc::new(Ring { doorbell: Arc::clone(&self.doorbell), key }));
+        let waker = Waker::from(Arc::new(DoorbellWaker { doorbell: Arc::clone(&self.doorbell), key }));
         let polled = self.pending.with(key, |future| future.poll_unpin(&mut Context::from_waker(&waker)));
-        let failed = |message: String| thrown(Error::new(ErrorKind::Other, message));
+        let failed = |message: String| to_js_error(Error::new(ErrorKind::Other, message));
         let Poll::Ready(result) = polled.ok_or_else(|| failed("this wait has already finished".to_owned()))? else {
             return Ok(None);
         };
         self.pending.remove(key);
-        let value = result.map_err(thrown)?(env).map_err(|error| failed(error.to_string()))?;
+        let value = result.map_err(to_js_error)?(env).map_err(|error| failed(error.to_string()))?;
         Ok(Some(vec![value]))
     }
 

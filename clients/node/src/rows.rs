@@ -27,7 +27,7 @@ impl Grant {
     /// Keeps the lock in the table until JavaScript releases it.
     pub(crate) fn keep(held: Held, table: &Table<Held>) -> Self {
         let name = held.name().to_string();
-        let mode = mode(held.mode());
+        let mode = mode_name(held.mode());
         let token = held.peek_token() as f64;
         let slot = held.slot();
         let period_start = held.period().map(|period| period.from_ms() as f64);
@@ -142,7 +142,7 @@ pub struct Revoked {
 
 impl From<&Revocation> for Revoked {
     fn from(Revocation { name, token, from, to, .. }: &Revocation) -> Self {
-        Revoked { name: name.to_string(), mode: mode(*from), token: token.0 as f64, keeps_shared: to.is_some() }
+        Revoked { name: name.to_string(), mode: mode_name(*from), token: token.0 as f64, keeps_shared: to.is_some() }
     }
 }
 
@@ -160,7 +160,7 @@ impl From<WatchedHolder> for Holder {
     fn from(WatchedHolder { holder, value }: WatchedHolder) -> Self {
         let lock_client::Holder { client, host, pid, token, .. } = holder;
         let value = value.map(|value| value.as_str().to_owned());
-        Holder { client, host, pid, mode: mode(holder.mode), token: token.0 as f64, value }
+        Holder { client, host, pid, mode: mode_name(holder.mode), token: token.0 as f64, value }
     }
 }
 
@@ -174,7 +174,7 @@ pub struct Waiter {
 
 impl From<lock_client::Waiter> for Waiter {
     fn from(waiter: lock_client::Waiter) -> Self {
-        Waiter { client: waiter.client, host: waiter.host, pid: waiter.pid, mode: mode(waiter.mode) }
+        Waiter { client: waiter.client, host: waiter.host, pid: waiter.pid, mode: mode_name(waiter.mode) }
     }
 }
 
@@ -241,7 +241,11 @@ pub struct Splice {
 }
 
 impl Splice {
-    fn all<T>(list: &'static str, edit: Edit<T>, row: fn(T) -> Either<Holder, Waiter>) -> impl Iterator<Item = Self> {
+    fn from_edit<T>(
+        list: &'static str,
+        edit: Edit<T>,
+        row: fn(T) -> Either<Holder, Waiter>,
+    ) -> impl Iterator<Item = Self> {
         let removals = edit.remove.into_iter().map(|at| (at, None));
         let insertions = edit.insert.into_iter().map(move |(at, entry)| (at, Some(row(entry))));
         removals.chain(insertions).map(move |(at, entry)| Splice { list, at: at as u32, entry })
@@ -264,8 +268,8 @@ impl From<Update> for Change {
                 Change { kind: "state", locks: Some(locks.into_iter().map(Into::into).collect()), ..Change::default() }
             }
             Update::Change { kind, name, holders, waiters } => {
-                let holders = Splice::all("holders", holders, |holder| Either::A(holder.into()));
-                let waiters = Splice::all("waiters", waiters, |waiter| Either::B(waiter.into()));
+                let holders = Splice::from_edit("holders", holders, |holder| Either::A(holder.into()));
+                let waiters = Splice::from_edit("waiters", waiters, |waiter| Either::B(waiter.into()));
                 let splices = Some(holders.chain(waiters).collect());
                 Change { kind, locks: None, name: Some(name.to_string()), splices }
             }
@@ -275,7 +279,7 @@ impl From<Update> for Change {
     }
 }
 
-fn mode(mode: Mode) -> &'static str {
+fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Shared => "shared",
         Mode::Exclusive => "exclusive",

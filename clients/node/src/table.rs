@@ -11,20 +11,20 @@ pub(crate) type Key = i64;
 pub(crate) struct Table<T>(Rc<RefCell<Entries<T>>>);
 
 struct Entries<T> {
-    last: Key,
+    last_key: Key,
     values: HashMap<Key, T>,
 }
 
 impl<T> Table<T> {
     pub(crate) fn new() -> Self {
-        Table(Rc::new(RefCell::new(Entries { last: 0, values: HashMap::new() })))
+        Table(Rc::new(RefCell::new(Entries { last_key: 0, values: HashMap::new() })))
     }
 
     pub(crate) fn add(&self, value: T) -> Key {
         let entries = &mut *self.0.borrow_mut();
-        entries.last += 1;
-        entries.values.insert(entries.last, value);
-        entries.last
+        entries.last_key += 1;
+        entries.values.insert(entries.last_key, value);
+        entries.last_key
     }
 
     /// Adds a value under a key that JavaScript has chosen. Such keys are negative.

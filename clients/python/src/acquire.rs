@@ -28,13 +28,13 @@ use pyo3::prelude::*;
 use crate::acquisitions;
 use crate::confirm;
 use crate::context_marker::ContextMarker;
-use crate::errors::{Class, about, exception, warn};
+use crate::errors::{Class, exception, warn, with_name};
 use crate::held::Held;
 use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
 use crate::owner::{Caller, Owner};
 use crate::request::Request;
-use crate::site::{Site, Stack, references};
+use crate::site::{Site, Stack, reference_count};
 
 /// The classes of `plumeria._once`. Times are in seconds.
 #[derive(FromPyObject)]
@@ -79,7 +79,7 @@ pub(crate) fn take(
                     return Ok(None);
                 }
                 // `empty` stays empty, but `_undo` needs it to find this hold instead of the outer one.
-                add(this, held.clone_ref(py), Some(empty), caller, section)?;
+                add_hold(this, held.clone_ref(py), Some(empty), caller, section)?;
                 return Ok(Some(held));
             }
         }
@@ -96,7 +96,7 @@ pub(crate) fn take(
     let purpose = if section.is_some() { Purpose::Section } else { Purpose::Guard };
     let Some(lock) = client.client.acquire_cached(&request.request, purpose) else { return Ok(None) };
     empty.get().fill(lock);
-    add(this, empty.clone_ref(py), None, caller, section)?;
+    add_hold(this, empty.clone_ref(py), None, caller, section)?;
     acquisitions::record(this, slice::from_ref(&empty), caller)?;
     Ok(Some(empty))
 }
@@ -114,7 +114,7 @@ pub(crate) fn begin(
 ) -> PyResult<Operation> {
     let request = this.get();
     // An object from `Client.claim` only presents its ticket, and does not wait for other holders.
-    let is_claim = !request.waits;
+    let is_claim = !request.also_waits;
     if timeout.is_none() && !is_claim {
         check_no_deadlock(this, caller)?;
     }
@@ -138,14 +138,14 @@ pub(crate) fn begin(
     let ticket = request.ticket.as_deref();
     if is_claim && let Some(ticket) = ticket {
         let claimed = client.claim(ticket.clone(), request.request.max_hold, purpose, wait);
-        return Ok(Operation::converting(claimed.map_ok(|lock| vec![lock]), record));
+        return Ok(Operation::with_conversion(claimed.map_ok(|lock| vec![lock]), record));
     }
     if let Kind::Permit(size) = request.kind {
         let acquired = client.acquire_permit(request.name().clone(), size, request.request.max_hold, wait);
-        return Ok(Operation::converting(acquired.map_ok(|permit| vec![permit]), record));
+        return Ok(Operation::with_conversion(acquired.map_ok(|permit| vec![permit]), record));
     }
     let acquired = client.acquire(request.request.clone(), ticket.cloned(), purpose, wait);
-    Ok(Operation::converting(acquired, record))
+    Ok(Operation::with_conversion(acquired, record))
 }
 
 /// Starts deciding whether the caller should run a job. The operation returns a status and, if there is another run,
@@ -165,10 +165,10 @@ pub(crate) fn begin_once(
     let is_regular = matches!(periods, Periods::Every { .. });
     let purpose = purpose_of_section(this, caller);
     let turn = request.client.get().client.with_grace(request.grace).run_once(job, purpose, is_regular);
-    Ok(Operation::converting(turn, move |py, turn| match turn {
+    Ok(Operation::with_conversion(turn, move |py, turn| match turn {
         Turn::Run(lock) => {
             empty.get().fill(lock);
-            add(object.bind(py), empty.clone_ref(py), None, caller, section)?;
+            add_hold(object.bind(py), empty.clone_ref(py), None, caller, section)?;
             acquisitions::record(object.bind(py), &[empty], caller)?;
             ("ran", py.None()).into_py_any(py)
         }
@@ -271,7 +271,7 @@ fn is_lock_object_dropped(py: Python<'_>, copy: &Hold) -> PyResult<bool> {
     // a single reference, which corresponds to the one from `copy`.
     let baseline = pyo3::types::PyList::empty(py);
     let hold_count = Request::of(py, copy).names().count();
-    Ok(references(copy.request.bind(py))? == references(&baseline)? + hold_count)
+    Ok(reference_count(copy.request.bind(py))? == reference_count(&baseline)? + hold_count)
 }
 
 /// Puts each obtained lock into its object, and records its hold.
@@ -284,7 +284,7 @@ fn add_all(
 ) -> PyResult<()> {
     for (lock, held) in locks.into_iter().zip(empty) {
         held.get().fill(lock);
-        add(this, held.clone_ref(this.py()), None, caller, section.map(|site| site.clone_ref(this.py())))?;
+        add_hold(this, held.clone_ref(this.py()), None, caller, section.map(|site| site.clone_ref(this.py())))?;
     }
     acquisitions::record(this, empty, caller)
 }
@@ -293,7 +293,7 @@ fn add_all(
 ///
 /// # Errors
 /// Fails if a critical section cannot begin because the client is closing. The hold is recorded even then.
-fn add(
+fn add_hold(
     this: &Bound<'_, Request>,
     held: Py<Held>,
     unused: Option<Py<Held>>,
@@ -314,7 +314,7 @@ fn add(
     // Either a close waits for the critical section, or the section does not begin (B5).
     let may_begin = hold.section.is_none() || hold.lock().begin_section();
     this.get().holds().add(hold);
-    if may_begin { Ok(()) } else { Err(about(this.get().name(), Class::Closed.new_err("the client is closed"))) }
+    if may_begin { Ok(()) } else { Err(with_name(this.get().name(), Class::Closed.new_err("the client is closed"))) }
 }
 
 /// Returns the lock if the caller already holds it. A nested acquire must not go to the cache, where a revoke would
@@ -336,7 +336,7 @@ fn reenter(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Py<Held
             "'{name}' is already held by this thread or task in shared mode, so it cannot be acquired exclusively; \
              release it first"
         );
-        return Err(about(name, Class::Deadlock.new_err(message)));
+        return Err(with_name(name, Class::Deadlock.new_err(message)));
     }
     check_is_nested(this, &outer)?;
 
@@ -415,7 +415,7 @@ fn check_no_deadlock(this: &Bound<'_, Request>, caller: Caller) -> PyResult<()> 
             "because waiting would block the event loop of the task that holds it; use AsyncClient"
         };
         let message = format!("acquiring '{name}' would deadlock, {cause}");
-        return Err(about(name, Class::Deadlock.new_err(message)));
+        return Err(with_name(name, Class::Deadlock.new_err(message)));
     }
     Ok(())
 }

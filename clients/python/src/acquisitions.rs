@@ -71,7 +71,7 @@ pub(crate) fn acquisitions_of_statement(py: Python<'_>) -> PyResult<Vec<Py<Held>
 
 /// Returns a number that is greater than all earlier ones.
 #[pyfunction]
-pub(crate) fn tick() -> u64 {
+pub(crate) fn next_tick() -> u64 {
     CLOCK.fetch_add(1, Ordering::Relaxed) + 1
 }
 

@@ -23,7 +23,7 @@ fn begin_all(
 /// Confirms, at the application's request, the locks that a set holds for `caller`.
 pub(crate) fn of_set(this: &Bound<'_, Request>, caller: Caller) -> PyResult<Option<Operation>> {
     let confirm = |name| {
-        let held = release::shown(this, name, caller).ok_or_else(|| release::not_held(this.get(), name))?;
+        let held = release::held_attribute(this, name, caller).ok_or_else(|| release::not_held(this.get(), name))?;
         Ok(held.get().get()?.confirm().boxed())
     };
     begin_all(this, this.get().names().map(confirm).collect::<PyResult<_>>()?)

@@ -21,18 +21,18 @@ struct Bell {
     /// The reader and writer. `None` once closed, because a waker can outlive its wait.
     sockets: Mutex<Option<(UnixStream, UnixStream)>>,
     /// Keys of the operations that were woken. The first one adds a byte to the socket.
-    woken: Mutex<Vec<usize>>,
+    woken_keys: Mutex<Vec<usize>>,
 }
 
-struct Ring {
+struct DoorbellWaker {
     bell: Arc<Bell>,
     key: usize,
 }
 
-impl Wake for Ring {
+impl Wake for DoorbellWaker {
     fn wake(self: Arc<Self>) {
         let is_first = {
-            let mut woken = self.bell.woken.lock();
+            let mut woken = self.bell.woken_keys.lock();
             woken.push(self.key);
             woken.len() == 1
         };
@@ -51,7 +51,7 @@ impl Doorbell {
     }
 
     pub(crate) fn waker(&self, key: usize) -> PyResult<Waker> {
-        Ok(Arc::new(Ring { bell: Arc::clone(self.bell()?), key }).into())
+        Ok(Arc::new(DoorbellWaker { bell: Arc::clone(self.bell()?), key }).into())
     }
 }
 
@@ -64,7 +64,7 @@ impl Doorbell {
         writer.set_nonblocking(true)?;
         Ok(Doorbell(ProcessLocal::new(Arc::new(Bell {
             sockets: Mutex::new(Some((reader, writer))),
-            woken: Mutex::default(),
+            woken_keys: Mutex::default(),
         }))))
     }
 
@@ -87,6 +87,6 @@ impl Doorbell {
         if let Some((reader, _)) = &mut *bell.sockets.lock() {
             drop(reader.read(&mut [0; 16]));
         }
-        Ok(std::mem::take(&mut bell.woken.lock()))
+        Ok(std::mem::take(&mut bell.woken_keys.lock()))
     }
 }

@@ -61,7 +61,7 @@ pub(crate) fn exception(error: Error) -> PyErr {
         raised = with_attribute(raised, "_holder", (&holder.client, &holder.host, holder.pid));
     }
     match error.name() {
-        Some(name) => about(name, raised),
+        Some(name) => with_name(name, raised),
         None => raised,
     }
 }
@@ -83,7 +83,7 @@ fn class_for_kind(error: &Error) -> Class {
 }
 
 /// Sets an exception's `name` attribute.
-pub(crate) fn about(name: impl std::fmt::Display, error: PyErr) -> PyErr {
+pub(crate) fn with_name(name: impl std::fmt::Display, error: PyErr) -> PyErr {
     with_attribute(error, "name", name.to_string())
 }
 

@@ -96,18 +96,18 @@ pub(crate) struct Holds {
 
 impl Holds {
     pub(crate) fn add(&mut self, hold: Hold) {
-        self.settle();
+        self.move_newest_to_map();
         self.newest = Some(hold);
     }
 
-    fn settle(&mut self) {
+    fn move_newest_to_map(&mut self) {
         if let Some(hold) = self.newest.take() {
             self.by_name.entry(hold.lock().name().clone()).or_default().push(hold);
         }
     }
 
     pub(crate) fn of(&mut self, name: &LockName) -> &[Hold] {
-        self.settle();
+        self.move_newest_to_map();
         self.by_name.get(name).map_or(&[], Vec::as_slice)
     }
 
@@ -125,7 +125,7 @@ impl Holds {
 
     /// Removes the hold at the position that `choose` returns.
     pub(crate) fn remove(&mut self, name: &LockName, choose: impl FnOnce(&[Hold]) -> Option<usize>) -> Option<Hold> {
-        self.settle();
+        self.move_newest_to_map();
         let hashbrown::hash_map::EntryRef::Occupied(mut holds) = self.by_name.entry_ref(name) else { return None };
         let position = choose(holds.get())?;
         let hold = holds.get_mut().remove(position);

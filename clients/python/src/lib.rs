@@ -57,7 +57,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<revocation::Revocations>()?;
     module.add_class::<watch::Watch>()?;
     module.add_function(wrap_pyfunction!(acquisitions::acquisitions_of_statement, module)?)?;
-    module.add_function(wrap_pyfunction!(acquisitions::tick, module)?)?;
+    module.add_function(wrap_pyfunction!(acquisitions::next_tick, module)?)?;
     module.add_function(wrap_pyfunction!(transfer::begin_transfer, module)?)?;
     module.add_function(wrap_pyfunction!(readable, module)?)?;
     module.add("transactions", &interpreter::Interpreter::get().transactions)?;

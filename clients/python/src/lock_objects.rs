@@ -65,7 +65,7 @@ impl ClaimRequest {
         let ticket: Ticket = ticket.parse().map_err(invalid)?;
         let mut request = Request::new(client, vec![(ticket.name().clone(), Mode::Exclusive)], Kind::Locks, options)?;
         request.ticket = Some(Box::new(ticket));
-        request.waits = false;
+        request.also_waits = false;
         Ok(PyClassInitializer::from(request).add_subclass(LockRequest).add_subclass(Self))
     }
 }
@@ -222,7 +222,7 @@ impl Request {
         if run.get().filled().is_none() {
             return Released::default();
         }
-        release::of_objects(self, &[run]).after(Some(error))
+        release::of_objects(self, &[run]).after_exception(Some(error))
     }
 
     /// Ends the hold of one permit or run.
@@ -256,7 +256,7 @@ impl Request {
         }
 
         // The result is `None` if Python has no release to wait for, as with a cached lock.
-        let released = release::of_section(this, frame, || Some(caller)).after(error);
+        let released = release::of_section(this, frame, || Some(caller)).after_exception(error);
         Ok(released.unless_done()?.map(Leaving::Released))
     }
 
@@ -281,13 +281,13 @@ impl Request {
         }
 
         // The critical section ends only after its release has left the process (C2).
-        let released = release::of_section(this, || calling_frame(py), caller).after(error);
+        let released = release::of_section(this, || calling_frame(py), caller).after_exception(error);
         released.wait(py)
     }
 
     /// The object that a release by `caller` would end, unless that is ambiguous.
     fn _held(this: &Bound<'_, Self>, caller: Caller) -> Option<Py<Held>> {
-        release::shown(this, this.get().name(), caller)
+        release::held_attribute(this, this.get().name(), caller)
     }
 
     /// Whether any thread or task holds a lock through this object and has not lost it.

@@ -32,11 +32,11 @@ impl Operation {
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        Self::converting(future, |py, value| value.into_py_any(py))
+        Self::with_conversion(future, |py, value| value.into_py_any(py))
     }
 
     /// The poll that finishes the future also calls `convert`.
-    pub(crate) fn converting<T: Send + 'static>(
+    pub(crate) fn with_conversion<T: Send + 'static>(
         future: impl Future<Output = Result<T, Error>> + Send + 'static,
         convert: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
     ) -> Self {

@@ -17,7 +17,7 @@ use lock_client::LockName;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 
-use crate::errors::{Class, about, exception};
+use crate::errors::{Class, exception, with_name};
 use crate::held::Held;
 use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
@@ -62,7 +62,7 @@ impl Released {
 
 impl Released {
     /// A loss does not replace an exception that terminates the task or the process, or that already reports a loss.
-    pub(crate) fn after(mut self, error: Option<&Bound<'_, PyAny>>) -> Self {
+    pub(crate) fn after_exception(mut self, error: Option<&Bound<'_, PyAny>>) -> Self {
         if error.is_some_and(|error| !error.is_instance_of::<PyException>() || Class::LockLost.matches(error)) {
             self.error = None;
         }
@@ -141,7 +141,7 @@ pub(crate) fn not_held(request: &Request, name: &LockName) -> PyErr {
             )
         }
     };
-    about(name, Class::NotHeld.new_err(message))
+    with_name(name, Class::NotHeld.new_err(message))
 }
 
 /// Ends the holds that were created with these objects, one per name.
@@ -151,9 +151,8 @@ pub(crate) fn of_objects(request: &Request, objects: &[Py<Held>]) -> Released {
         match released.end_by_key(request, name, object) {
             Some(true) => request.has_released_section.store(true, Ordering::Relaxed),
             Some(false) => {}
-            None => {
-                released.fail(about(name, Class::NotHeld.new_err(format!("the given permit is not held for '{name}'"))))
-            }
+            None => released
+                .fail(with_name(name, Class::NotHeld.new_err(format!("the given permit is not held for '{name}'")))),
         }
     }
     released
@@ -194,7 +193,7 @@ pub(crate) fn of_call(this: &Bound<'_, Request>, caller: Caller) -> Released {
 /// an acquisition, the application may still release it once, and that release must not end any other hold.
 fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, released: &mut Released) {
     let request = this.get();
-    let own_ended = released.end(request, name, |holds| own(holds, this, caller));
+    let own_ended = released.end(request, name, |holds| own_hold_index(holds, this, caller));
     if let Some(was_section) = own_ended {
         if was_section {
             // The critical section continues without a hold. When it ends, `of_section` must not mistake another
@@ -203,21 +202,21 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
         }
         return;
     }
-    let has_caller_transferred = request.transferred.lock().remove(&caller);
+    let has_caller_transferred = request.transferred_callers.lock().remove(&caller);
     if has_caller_transferred {
         return;
     }
 
     // The caller is releasing on behalf of another thread or task. If it could mean either a transferred acquisition or
     // a hold, a wrong guess would free a lock that is still in use.
-    let may_mean_transfer = !request.transferred.lock().is_empty();
+    let may_mean_transfer = !request.transferred_callers.lock().is_empty();
     if may_mean_transfer && handed_over(request.holds().of(name), this).is_some() {
         let advice = "use a separate lock object for each acquisition";
         let message = format!(
             "'{name}' was not released, because release() could refer to either the transferred acquisition or a \
             later one; {advice}"
         );
-        released.fail(about(name, Class::NotHeld.new_err(message)));
+        released.fail(with_name(name, Class::NotHeld.new_err(message)));
         return;
     }
 
@@ -227,7 +226,7 @@ fn end_hold_of_call(this: &Bound<'_, Request>, name: &LockName, caller: Caller, 
     }
     // There is no hold that the caller may end, so this call counts as the one permitted release of another caller's
     // transferred acquisition, if there is one.
-    let other_transferred = request.transferred.lock().pop_first();
+    let other_transferred = request.transferred_callers.lock().pop_first();
     if other_transferred.is_none() {
         released.fail(not_held(request, name));
     }
@@ -294,7 +293,7 @@ fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> 
     let mut holds: Vec<_> = this.get().holds().of(name).iter().map(|hold| hold.clone_ref(py)).collect();
     holds.retain(|hold| !hold.ends_in_its_frame(py));
 
-    let at = if let Some(at) = own(&holds, this, caller) {
+    let at = if let Some(at) = own_hold_index(&holds, this, caller) {
         at
     } else if let Some(at) = holds.iter().position(|hold| hold.request.is(this) && hold.section.is_some()) {
         // The critical section began on another thread or task.
@@ -306,10 +305,10 @@ fn without_frame(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> 
 }
 
 /// The value of the `held` attribute: the caller's own hold, or this object's only hold.
-pub(crate) fn shown(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Py<Held>> {
+pub(crate) fn held_attribute(this: &Bound<'_, Request>, name: &LockName, caller: Caller) -> Option<Py<Held>> {
     let mut holds = this.get().holds();
     let holds = holds.of(name);
-    let at = own(holds, this, caller).or_else(|| only_of_object(holds, this))?;
+    let at = own_hold_index(holds, this, caller).or_else(|| only_of_object(holds, this))?;
     let held = &holds[at].held;
     held.get().is_shown.store(true, Ordering::Relaxed);
     Some(held.clone_ref(this.py()))
@@ -329,7 +328,7 @@ fn only_of_object(holds: &[Hold], this: &Bound<'_, Request>) -> Option<usize> {
 
 /// The index of the caller's newest hold acquired through this object. For a reentrant lock, any other object counts
 /// too.
-fn own(holds: &[Hold], this: &Bound<'_, Request>, caller: Caller) -> Option<usize> {
+fn own_hold_index(holds: &[Hold], this: &Bound<'_, Request>, caller: Caller) -> Option<usize> {
     let py = this.py();
     let of_object = holds.iter().rposition(|hold| is_of_caller(py, hold, caller) && hold.request.is(this));
     if of_object.is_some() || !matches!(this.get().kind, Kind::Reentrant) {

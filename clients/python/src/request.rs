@@ -36,10 +36,10 @@ pub(crate) struct Request {
     /// Set if the object claims its lock.
     pub(crate) ticket: Option<Box<Ticket>>,
     /// Whether it also waits for the lock like an object without a ticket.
-    pub(crate) waits: bool,
+    pub(crate) also_waits: bool,
     /// The callers of `acquire` whose holds were ended by a transfer. Each may still call `release`, which must not end
     /// another caller's hold.
-    pub(crate) transferred: Mutex<BTreeSet<Caller>>,
+    pub(crate) transferred_callers: Mutex<BTreeSet<Caller>>,
 }
 
 /// The `timeout`, `cache`, `max_hold`, `outage_grace` and `allow` arguments common to all lock objects. Keyword
@@ -89,8 +89,8 @@ impl Request {
             has_joined_grace: AtomicBool::default(),
             has_released_section: AtomicBool::default(),
             ticket: None,
-            waits: true,
-            transferred: Mutex::default(),
+            also_waits: true,
+            transferred_callers: Mutex::default(),
         })
     }
 

@@ -24,7 +24,7 @@ const CO_ASYNC_GENERATOR: u32 = 0x200;
 const INSTRUCTION_BYTES: usize = 2;
 
 /// The result of `sys.getrefcount`, which may include references from the call itself.
-pub(crate) fn references(object: &Bound<'_, PyAny>) -> PyResult<usize> {
+pub(crate) fn reference_count(object: &Bound<'_, PyAny>) -> PyResult<usize> {
     Interpreter::get().get_refcount.bind(object.py()).call1((object,))?.extract()
 }
 

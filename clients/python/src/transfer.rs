@@ -5,7 +5,7 @@ use plumeria::binding::duration;
 use pyo3::prelude::*;
 
 use crate::client::Client;
-use crate::errors::{about, exception, invalid};
+use crate::errors::{exception, invalid, with_name};
 use crate::held::Held;
 use crate::holds::{Hold, Kind};
 use crate::operation::Operation;
@@ -21,7 +21,7 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
     let name = lock.name();
     if has_reentrant_hold(&clients, name, held) {
         let problem = "a reentrant lock cannot be transferred, because an outer acquisition may still rely on it";
-        return Err(about(name, invalid(format!("'{name}': {problem}"))));
+        return Err(with_name(name, invalid(format!("'{name}': {problem}"))));
     }
 
     let within = duration("within", within).map_err(exception)?;
@@ -31,7 +31,7 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
     // A critical section ends its own hold. After `acquire`, the application need not call `release`. If it does, the
     // entry in `transferred` stops that call from failing or from ending another caller's hold.
     if let Some(hold) = remove_manual_hold(&clients, name, held) {
-        Request::of(held.py(), &hold).transferred.lock().insert(hold.caller);
+        Request::of(held.py(), &hold).transferred_callers.lock().insert(hold.caller);
     }
     Ok(Operation::new(transfer))
 }

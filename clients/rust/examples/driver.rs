@@ -26,12 +26,12 @@ struct Driver {
     /// The outage grace of later uses.
     grace: Mutex<Duration>,
     /// The uses by the id of their command.
-    uses: Mutex<BTreeMap<String, Arc<Use>>>,
+    acquisitions: Mutex<BTreeMap<String, Arc<Acquisition>>>,
     /// Passes commands to the blocks of `enter`, by their id.
-    entered: Mutex<BTreeMap<String, mpsc::Sender<String>>>,
+    section_senders: Mutex<BTreeMap<String, mpsc::Sender<String>>>,
 }
 
-enum Use {
+enum Acquisition {
     One(Guard),
     Set(GuardSet),
 }
@@ -41,7 +41,9 @@ pub(crate) fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let grace = arguments.iter().find_map(|word| word.strip_prefix("grace_ms=")).map_or(Duration::ZERO, ms).into();
     let driver = match client(&arguments) {
-        Ok(client) => Arc::new(Driver { client, grace, uses: Mutex::default(), entered: Mutex::default() }),
+        Ok(client) => {
+            Arc::new(Driver { client, grace, acquisitions: Mutex::default(), section_senders: Mutex::default() })
+        }
         Err(error) => {
             println!("0 invalid {error}");
             return ExitCode::from(2);
@@ -53,7 +55,7 @@ pub(crate) fn main() -> ExitCode {
     }
     // Open commands must not answer any more.
     let _output = io::stdout().lock();
-    driver.uses().clear();
+    driver.acquisitions().clear();
     drop(driver.client.close());
     std::process::exit(0)
 }
@@ -109,10 +111,10 @@ impl Driver {
     fn serve(&self, line: &str) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [command, id, arguments @ ..] = words.as_slice() else { return };
-        if let Some(block) = self.entered.lock().expect("no command panics").get(*id) {
+        if let Some(block) = self.section_senders.lock().expect("no command panics").get(*id) {
             return drop(block.send((*command).to_owned()));
         }
-        let answer = self.execute(command, id, arguments).unwrap_or_else(|error| Some(refusal(&error)));
+        let answer = self.execute(command, id, arguments).unwrap_or_else(|error| Some(error_answer(&error)));
         if let Some(answer) = answer {
             println!("{id} {}", answer.trim_end());
         }
@@ -124,22 +126,23 @@ impl Driver {
         Ok(Some(match (command, arguments) {
             ("acquire", &[name, mode, timeout_ms]) => {
                 let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) }.outage_grace(grace);
-                self.keep(id, Use::One(client.lock(limited(lock, timeout_ms, Lock::timeout))?))
+                self.keep(id, Acquisition::One(client.lock(with_timeout(lock, timeout_ms, Lock::timeout))?))
             }
             ("all", &[timeout_ms, ref names @ ..]) => {
                 let set = LockSet::new(names.iter().copied()).outage_grace(grace);
-                self.keep(id, Use::Set(client.lock(limited(set, timeout_ms, LockSet::timeout))?))
+                self.keep(id, Acquisition::Set(client.lock(with_timeout(set, timeout_ms, LockSet::timeout))?))
             }
-            ("hold", &[name, max_hold_ms]) => {
-                self.keep(id, Use::One(client.lock(Lock::new(name).max_hold(ms(max_hold_ms)).outage_grace(grace))?))
-            }
+            ("hold", &[name, max_hold_ms]) => self.keep(
+                id,
+                Acquisition::One(client.lock(Lock::new(name).max_hold(ms(max_hold_ms)).outage_grace(grace))?),
+            ),
             ("permit", &[name, limit, weight, timeout_ms]) => {
                 let semaphore = Semaphore::new(name, parsed(limit)).weight(parsed(weight)).outage_grace(grace);
-                self.keep(id, Use::One(client.lock(limited(semaphore, timeout_ms, Semaphore::timeout))?))
+                self.keep(id, Acquisition::One(client.lock(with_timeout(semaphore, timeout_ms, Semaphore::timeout))?))
             }
             ("valid" | "signal" | "confirm", []) => {
-                let used = self.uses().get(id).cloned();
-                question(command, used.as_deref().map_or(&[], Use::guards))
+                let used = self.acquisitions().get(id).cloned();
+                answer_guard_query(command, used.as_deref().map_or(&[], Acquisition::guards))
             }
             ("grace", &[grace_ms]) if grace_ms.starts_with('-') => "error a duration is never negative".to_owned(),
             ("grace", &[grace_ms]) => {
@@ -147,51 +150,57 @@ impl Driver {
                 "set".to_owned()
             }
             ("release", []) => {
-                let ended = self.uses().remove(id);
+                let ended = self.acquisitions().remove(id);
                 drop(ended);
                 "released".to_owned()
             }
             ("finish", []) => {
-                let ended = self.uses().remove(id).and_then(Arc::into_inner);
+                let ended = self.acquisitions().remove(id).and_then(Arc::into_inner);
                 match ended {
-                    Some(Use::One(guard)) => guard.release()?,
-                    Some(Use::Set(guards)) => guards.release()?,
+                    Some(Acquisition::One(guard)) => guard.release()?,
+                    Some(Acquisition::Set(guards)) => guards.release()?,
                     None => {}
                 }
                 "finished".to_owned()
             }
             ("transfer", &[within_ms]) => {
-                let single = self.uses().extract_if(.., |key, used| key == id && matches!(**used, Use::One(_))).next();
-                let Some(Use::One(guard)) = single.and_then(|(_, used)| Arc::into_inner(used)) else {
+                let single = self
+                    .acquisitions()
+                    .extract_if(.., |key, used| key == id && matches!(**used, Acquisition::One(_)))
+                    .next();
+                let Some(Acquisition::One(guard)) = single.and_then(|(_, used)| Arc::into_inner(used)) else {
                     return Ok(Some("unsupported".to_owned()));
                 };
                 match guard.transfer(ms(within_ms)) {
                     Ok(ticket) => format!("ticket {ticket}"),
-                    Err(error) => format!("{} (consumed)", refusal(&error)),
+                    Err(error) => format!("{} (consumed)", error_answer(&error)),
                 }
             }
             ("claim", &[hex]) => {
                 let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
                 let ticket: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
-                self.keep(id, Use::One(client.lock(Claim::new(String::from_utf8_lossy(&ticket)).outage_grace(grace))?))
+                self.keep(
+                    id,
+                    Acquisition::One(client.lock(Claim::new(String::from_utf8_lossy(&ticket)).outage_grace(grace))?),
+                )
             }
             ("ticket", &[name, timeout_ms, ticket]) => {
                 let lock = Lock::new(name).outage_grace(grace).ticket(ticket);
-                let guard = client.lock(limited(lock, timeout_ms, Claim::timeout))?;
+                let guard = client.lock(with_timeout(lock, timeout_ms, Claim::timeout))?;
                 let is_claimed = guard.is_claimed();
-                format!("{} {is_claimed}", self.keep(id, Use::One(guard)))
+                format!("{} {is_claimed}", self.keep(id, Acquisition::One(guard)))
             }
             ("cancel", &[ticket]) => format!("cancelled {}", client.cancel_ticket(ticket)?),
             ("once", &[name, period_ms]) => self.once(&Job::every(name, ms(period_ms)).outage_grace(grace))?,
             ("job", &[name, period_ms]) => {
                 let job = Job::every(name, ms(period_ms)).retry(true).outage_grace(grace);
                 let mut reports = None;
-                let ended = client.run_once(&job, |guard| self.stay(id, guard).map(|it| reports = Some(it)));
+                let ended = client.run_once(&job, |guard| self.serve_section(id, guard).map(|it| reports = Some(it)));
                 end_of_block(reports, ended.map(drop))?
             }
-            ("use", &[name, count, reads]) => self.blocks(name, count, reads == "token")?,
+            ("use", &[name, count, reads]) => self.run_sections(name, count, reads == "token")?,
             ("last", &[name, count]) => {
-                self.blocks(name, count, false)?;
+                self.run_sections(name, count, false)?;
                 kill_process(getpid(), Signal::KILL).expect("a process can kill itself");
                 return Ok(None);
             }
@@ -206,10 +215,10 @@ impl Driver {
             }
             ("enter", &[name, mode, timeout_ms, ref max_hold_ms @ ..]) => {
                 let lock = if mode == "shared" { Lock::shared(name) } else { Lock::new(name) }.outage_grace(grace);
-                let lock = limited(lock, max_hold_ms.first().unwrap_or(&"-1"), Lock::max_hold);
-                let lock = limited(lock, timeout_ms, Lock::timeout);
+                let lock = with_timeout(lock, max_hold_ms.first().unwrap_or(&"-1"), Lock::max_hold);
+                let lock = with_timeout(lock, timeout_ms, Lock::timeout);
                 let mut reports = None;
-                let ended = client.with_lock(lock, |guard| self.stay(id, guard).map(|it| reports = Some(it)));
+                let ended = client.with_lock(lock, |guard| self.serve_section(id, guard).map(|it| reports = Some(it)));
                 end_of_block(reports, ended.and_then(|stayed| stayed))?
             }
             ("late", _) => "unsupported".to_owned(),
@@ -231,13 +240,15 @@ impl Driver {
     }
 
     /// Executes the commands for a block until its release. Returns whether the answer reports its result.
-    fn stay(&self, id: &str, guard: &Guard) -> Result<bool, Error> {
+    fn serve_section(&self, id: &str, guard: &Guard) -> Result<bool, Error> {
         let (sender, commands) = mpsc::channel();
-        self.entered.lock().expect("no command panics").insert(id.to_owned(), sender);
+        self.section_senders.lock().expect("no command panics").insert(id.to_owned(), sender);
         println!("{id} granted {}", guard.token());
         for command in commands {
             match command.as_str() {
-                "valid" | "signal" | "confirm" => println!("{id} {}", question(&command, std::slice::from_ref(guard))),
+                "valid" | "signal" | "confirm" => {
+                    println!("{id} {}", answer_guard_query(&command, std::slice::from_ref(guard)))
+                }
                 "nest" => println!("{id} nested {}", self.client.with_lock(guard.name(), Guard::token)?),
                 "transfer" => println!("{id} unsupported"),
                 last => return Ok(last == "finish"),
@@ -246,18 +257,18 @@ impl Driver {
         Ok(false)
     }
 
-    fn uses(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Use>>> {
-        self.uses.lock().expect("no command panics")
+    fn acquisitions(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Acquisition>>> {
+        self.acquisitions.lock().expect("no command panics")
     }
 
-    fn keep(&self, id: &str, used: Use) -> String {
+    fn keep(&self, id: &str, used: Acquisition) -> String {
         let numbers = used.guards().iter().flat_map(|guard| [Some(guard.token()), guard.slot().map(u64::from)]);
         let answer = numbers.flatten().fold("granted".to_owned(), |answer, number| format!("{answer} {number}"));
-        self.uses().insert(id.to_owned(), Arc::new(used));
+        self.acquisitions().insert(id.to_owned(), Arc::new(used));
         answer
     }
 
-    fn blocks(&self, name: &str, count: &str, reads_token: bool) -> Result<String, Error> {
+    fn run_sections(&self, name: &str, count: &str, reads_token: bool) -> Result<String, Error> {
         let mut tokens = Vec::new();
         for _ in 0..parsed::<u32>(count) {
             tokens.extend(self.client.with_lock(name, |guard| reads_token.then(|| guard.token().to_string()))?);
@@ -279,25 +290,26 @@ impl Driver {
     }
 }
 
-impl Use {
+impl Acquisition {
     fn guards(&self) -> &[Guard] {
         match self {
-            Use::One(guard) => std::slice::from_ref(guard),
-            Use::Set(guards) => guards,
+            Acquisition::One(guard) => std::slice::from_ref(guard),
+            Acquisition::Set(guards) => guards,
         }
     }
 }
 
 /// Answers `valid`, `signal` or `confirm`. A use without guards has ended.
-fn question(command: &str, guards: &[Guard]) -> String {
+fn answer_guard_query(command: &str, guards: &[Guard]) -> String {
     let is_lost = || guards.is_empty() || guards.iter().any(|guard| guard.lost_within(Duration::ZERO).is_some());
     match command {
         "valid" => format!("valid {}", guards.iter().map(Guard::valid_for).min().unwrap_or_default().as_millis()),
         "signal" => format!("signal {}", is_lost()),
         _ if guards.is_empty() => "lost lost the use has ended".to_owned(),
-        _ => {
-            guards.iter().try_for_each(Guard::confirm).map_or_else(|error| refusal(&error), |()| "confirmed".to_owned())
-        }
+        _ => guards
+            .iter()
+            .try_for_each(Guard::confirm)
+            .map_or_else(|error| error_answer(&error), |()| "confirmed".to_owned()),
     }
 }
 
@@ -311,7 +323,7 @@ fn end_of_block(reports: Option<bool>, ended: Result<(), Error>) -> Result<Strin
     answer.map(str::to_owned)
 }
 
-fn refusal(error: &Error) -> String {
+fn error_answer(error: &Error) -> String {
     if let Some(ticket) = error.ticket() {
         return format!("unknown {ticket} {error} {error:?}");
     }
@@ -331,7 +343,7 @@ fn refusal(error: &Error) -> String {
 }
 
 /// Applies a timeout, unless it is -1.
-fn limited<R>(request: R, timeout_ms: &str, timeout: fn(R, Duration) -> R) -> R {
+fn with_timeout<R>(request: R, timeout_ms: &str, timeout: fn(R, Duration) -> R) -> R {
     if timeout_ms == "-1" { request } else { timeout(request, ms(timeout_ms)) }
 }
 

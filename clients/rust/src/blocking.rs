@@ -59,7 +59,7 @@ impl Client {
     /// See [`crate::Client::lock`].
     pub fn lock<R: Request>(&self, request: R) -> Result<R::Guard<Blocking>, Error> {
         let plan = request.plan();
-        match self.0.cached(&plan) {
+        match self.0.acquire_cached(&plan) {
             Some(guard) => Ok(Guards::of_one(guard)),
             None => block_on(self.0.acquire(plan, Purpose::Guard, Wait::of(plan.options.timeout))).map(Guards::of_all),
         }
@@ -88,10 +88,13 @@ impl Client {
     ) -> Result<T, Error> {
         let plan = request.plan();
         let sessions = self.0.sessions()?;
-        let guards: R::Guard<Blocking> = match self.0.cached(&plan).and_then(|guard| guard.for_section(sessions)) {
-            Some(guard) => Guards::of_one(guard),
-            None => Guards::of_all(block_on(self.0.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout)))?),
-        };
+        let guards: R::Guard<Blocking> =
+            match self.0.acquire_cached(&plan).and_then(|guard| guard.for_section(sessions)) {
+                Some(guard) => Guards::of_one(guard),
+                None => {
+                    Guards::of_all(block_on(self.0.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout)))?)
+                }
+            };
         // With this order, a critical section that panics ends only after its guards are dropped.
         let _running = sessions.enter_section()?;
         let guards = guards;

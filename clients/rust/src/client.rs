@@ -29,10 +29,10 @@ pub struct Client(Arc<ProcessLocal<Inner>>);
 struct Inner {
     sessions: Arc<Sessions>,
     /// The first session, which is usually the only one. Threads reach its cache without sharing a mutex.
-    first: OnceLock<Arc<Session>>,
+    first_session: OnceLock<Arc<Session>>,
     hook: Option<HookId>,
     /// Closes once the listener has received its last event. `None` if there is no listener.
-    listening: Option<Receiver<()>>,
+    listener_done: Option<Receiver<()>>,
     is_strict: bool,
 }
 
@@ -58,9 +58,9 @@ impl Client {
     ) -> Self {
         Client(Arc::new(ProcessLocal::new(Inner {
             sessions: Arc::new(sessions),
-            first: OnceLock::new(),
+            first_session: OnceLock::new(),
             hook,
-            listening,
+            listener_done: listening,
             is_strict,
         })))
     }
@@ -116,12 +116,12 @@ impl Client {
     /// After a timeout, [`Error::is_in_use`] and [`Error::is_unavailable`] distinguish a busy lock from an outage.
     pub async fn lock<R: Request>(&self, request: R) -> Result<R::Guard<Async>, Error> {
         let plan = request.plan();
-        if let Some(guard) = self.cached(&plan) {
+        if let Some(guard) = self.acquire_cached(&plan) {
             return Ok(Guards::of_one(guard));
         }
         let wait = Wait::of(plan.options.timeout);
         // Boxing keeps the future small for the cached-lock case.
-        let Some((inner, name, mode)) = self.plain(&plan) else {
+        let Some((inner, name, mode)) = self.plain_lock(&plan) else {
             return Box::pin(self.acquire(plan, Purpose::Guard, wait)).await.map(Guards::of_all);
         };
         let guard = Box::pin(inner.sessions.acquire_plain(name, mode, plan.options.cache, wait)).await?;
@@ -186,7 +186,7 @@ impl Client {
     ) -> Result<T, Error> {
         let plan = request.plan();
         let sessions = self.sessions()?;
-        let guards: R::Guard<Async> = match self.cached(&plan).and_then(|guard| guard.for_section(sessions)) {
+        let guards: R::Guard<Async> = match self.acquire_cached(&plan).and_then(|guard| guard.for_section(sessions)) {
             Some(guard) => Guards::of_one(guard),
             None => {
                 Guards::of_all(Box::pin(self.acquire(plan, Purpose::Section, Wait::of(plan.options.timeout))).await?)
@@ -208,7 +208,7 @@ impl Client {
     /// Fails if the name is invalid, no primary responds, or the access rules deny the query.
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<WatchedLock, Error> {
         let name = LockName::new(name).map_err(Error::invalid)?;
-        self.sessions()?.inspect(&name).await.map_err(|error| error.about(&name))
+        self.sessions()?.inspect(&name).await.map_err(|error| error.with_name_prefix(&name))
     }
 
     /// Returns a semaphore's holders and waiters.
@@ -217,7 +217,7 @@ impl Client {
     /// See [`Client::inspect`].
     pub async fn inspect_semaphore(&self, name: impl AsRef<str>) -> Result<crate::SemaphoreEntry, Error> {
         let name = LockName::new(name).map_err(Error::invalid)?;
-        self.sessions()?.inspect_semaphore(&name).await.map_err(|error| error.about(&name))
+        self.sessions()?.inspect_semaphore(&name).await.map_err(|error| error.with_name_prefix(&name))
     }
 
     /// Returns the value published by a lock's first holder.
@@ -265,7 +265,7 @@ impl Client {
     /// Fails if no primary confirms the close, or if the hook fails. In the latter case, you can call `close` again.
     pub async fn close(&self) -> Result<(), Error> {
         let sessions = self.sessions_outside_hook()?;
-        let listening = self.inner()?.listening.clone().and_then(|ended| Some((ended, sessions.timer().ok()?)));
+        let listening = self.inner()?.listener_done.clone().and_then(|ended| Some((ended, sessions.timer().ok()?)));
         let closed = sessions.close().await;
         if let Some((mut ended, timer)) = listening {
             timer.within(LISTENER_WAIT_MAX, ended.changed()).await;
@@ -277,13 +277,13 @@ impl Client {
     ///
     /// Returns `None` if the client has a listener, because this path reports no event.
     #[inline]
-    pub(crate) fn cached<F: Form>(&self, plan: &Plan<'_>) -> Option<Guard<F>> {
-        let (inner, name, mode) = self.plain(plan)?;
+    pub(crate) fn acquire_cached<F: Form>(&self, plan: &Plan<'_>) -> Option<Guard<F>> {
+        let (inner, name, mode) = self.plain_lock(plan)?;
         let acquire =
             |session: &Session| session.client_for_cache_option(plan.options.cache).acquire_if_cached(name, mode);
 
         // The first session is usually the only one, and reaching it needs no mutex.
-        let first = inner.first.get();
+        let first = inner.first_session.get();
         let mut guard = first.and_then(|first| acquire(first));
         if guard.is_none() {
             // The first session may have been replaced, or may not be stored in `inner.first` yet.
@@ -292,7 +292,7 @@ impl Client {
             if is_already_tried {
                 return None;
             }
-            inner.first.get_or_init(|| Arc::clone(&current));
+            inner.first_session.get_or_init(|| Arc::clone(&current));
             guard = acquire(&current);
         }
         guard.map(|guard| Guard::plain(guard, Examination::of(inner.is_strict, plan.options.allows_no_table)))
@@ -300,18 +300,20 @@ impl Client {
 
     /// The request's only lock, if acquiring it needs no [`Held`].
     #[inline]
-    fn plain<'a>(&self, plan: &Plan<'a>) -> Option<(&Inner, &'a str, Mode)> {
+    fn plain_lock<'a>(&self, plan: &Plan<'a>) -> Option<(&Inner, &'a str, Mode)> {
         let (Target::Lock(name, mode), None, Duration::ZERO) = (plan.what, plan.options.max_hold, plan.options.grace)
         else {
             return None;
         };
-        let inner =
-            self.0.get().filter(|inner| inner.listening.is_none() && !inner.hook.is_some_and(HookId::is_running))?;
+        let inner = self
+            .0
+            .get()
+            .filter(|inner| inner.listener_done.is_none() && !inner.hook.is_some_and(HookId::is_running))?;
         Some((inner, name, mode))
     }
 
     pub(crate) async fn try_acquire<F: Form, G: Guards<F>>(&self, plan: Plan<'_>) -> Result<Option<G>, Error> {
-        if let Some(guard) = self.cached(&plan) {
+        if let Some(guard) = self.acquire_cached(&plan) {
             return Ok(Some(G::of_one(guard)));
         }
         match Box::pin(self.acquire(plan, Purpose::Guard, Wait::Try)).await {
@@ -348,7 +350,8 @@ impl Client {
             }
             Target::Permit { name, limit, weight } => {
                 let name = LockName::new(name).map_err(Error::invalid)?;
-                let size = PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).about(&name))?;
+                let size =
+                    PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).with_name_prefix(&name))?;
                 let permit = Box::pin(sessions.acquire_permit(&name, size, max_hold, limits)).await;
                 return Ok(vec![guard(sessions.with_holder(permit, engine::Awaited::Permit(&name), wait).await?)]);
             }

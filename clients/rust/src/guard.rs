@@ -35,7 +35,7 @@ impl Form for Async {
 #[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct Guard<F: Form = Async> {
     /// `None` after the release, which consumes the guard.
-    using: Option<Acquisition>,
+    acquisition: Option<Acquisition>,
     /// Set if a critical section runs under a [`Acquisition::Plain`].
     section: Option<RunningSection>,
     pub(crate) examination: Examination,
@@ -51,18 +51,18 @@ enum Acquisition {
 impl<F: Form> Guard<F> {
     #[inline]
     pub(crate) fn plain(guard: LockGuard, examination: Examination) -> Self {
-        Guard { using: Some(Acquisition::Plain(guard)), section: None, examination, form: PhantomData }
+        Guard { acquisition: Some(Acquisition::Plain(guard)), section: None, examination, form: PhantomData }
     }
 
     pub(crate) fn held(held: Held, examination: Examination) -> Self {
-        Guard { using: Some(Acquisition::Held(Box::new(held))), section: None, examination, form: PhantomData }
+        Guard { acquisition: Some(Acquisition::Held(Box::new(held))), section: None, examination, form: PhantomData }
     }
 
     /// Converts a cached lock's guard into a critical section's guard. Returns `None` if a stale critical section may
     /// be in the way.
     #[inline]
     pub(crate) fn for_section(mut self, sessions: &Sessions) -> Option<Self> {
-        let Some(Acquisition::Plain(guard)) = &self.using else { return None };
+        let Some(Acquisition::Plain(guard)) = &self.acquisition else { return None };
         sessions.is_clear(guard.name(), self.section.insert(RunningSection::begin(guard))).then_some(self)
     }
 
@@ -75,7 +75,7 @@ impl<F: Form> Guard<F> {
     }
 
     fn acquisition(&self) -> &Acquisition {
-        self.using.as_ref().expect("a released guard is not used")
+        self.acquisition.as_ref().expect("a released guard is not used")
     }
 
     /// Returns the name of the lock, semaphore or job.
@@ -238,13 +238,13 @@ impl<F: Form> Guard<F> {
 
     /// Prefers the error for the loss, because it includes the cause.
     fn prefer_loss_error(&self, error: Error) -> Error {
-        self.check_not_lost().err().unwrap_or_else(|| error.about(self.lock_name()))
+        self.check_not_lost().err().unwrap_or_else(|| error.with_name_prefix(self.lock_name()))
     }
 
     #[inline]
     fn finish(&mut self) -> Releasing {
         self.section = None;
-        match self.using.take() {
+        match self.acquisition.take() {
             Some(Acquisition::Plain(guard)) => guard.finish(),
             Some(Acquisition::Held(held)) => {
                 drop(held.release());

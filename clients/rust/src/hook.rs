@@ -51,7 +51,7 @@ impl HookId {
     async fn run<T>(self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         poll_fn(|context| {
-            let _running = Running(RUNNING.replace(Some(self)));
+            let _running = RestoreRunningHook(RUNNING.replace(Some(self)));
             future.as_mut().poll(context)
         })
         .await
@@ -59,9 +59,9 @@ impl HookId {
 }
 
 /// Restores the previous value, even after a panic.
-struct Running(Option<HookId>);
+struct RestoreRunningHook(Option<HookId>);
 
-impl Drop for Running {
+impl Drop for RestoreRunningHook {
     fn drop(&mut self) {
         RUNNING.set(self.0);
     }

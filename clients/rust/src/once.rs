@@ -145,7 +145,7 @@ impl Client {
     /// Returns the run's guard, or the reason the job is skipped.
     pub(crate) async fn begin_run<F: Form, T>(&self, job: &Job) -> Result<Result<Guard<F>, Outcome<T>>, Error> {
         let name = LockName::new(&job.name).map_err(Error::invalid)?;
-        let period = job.current_period().map_err(|error| error.about(&name))?;
+        let period = job.current_period().map_err(|error| error.with_name_prefix(&name))?;
         let is_regular = matches!(job.periods, Periods::Every(_));
         let grace = engine::outage_grace(job.grace)?;
         let allows_no_table = job.allows_no_table;
@@ -154,7 +154,7 @@ impl Client {
         let purpose = nesting::purpose(sessions, [&job.name]);
         Ok(match Box::pin(sessions.run_once(&job, purpose, is_regular, grace)).await? {
             Turn::Run(held) if held.begin_section() => Ok(self.guard(held, allows_no_table)),
-            Turn::Run(_) => return Err(Error::closed().about(&job.name)),
+            Turn::Run(_) => return Err(Error::closed().with_name_prefix(&job.name)),
             Turn::Done(mark) => Err(Outcome::Done(mark)),
             Turn::Active(holder) => Err(Outcome::Active(holder)),
         })

@@ -31,13 +31,13 @@ pub struct Watch {
     watching: ProcessLocal<Watching>,
     is_prefix: bool,
     /// The last result of [`Watch::next_value`].
-    reported: Option<Option<String>>,
+    last_value: Option<Option<String>>,
 }
 
 impl Watch {
     pub(crate) fn new(sessions: &Arc<Sessions>, name: String, is_prefix: bool) -> Result<Self, Error> {
         let watching = ProcessLocal::new(Watching::new(Arc::clone(sessions), name, is_prefix)?);
-        Ok(Watch { watching, is_prefix, reported: None })
+        Ok(Watch { watching, is_prefix, last_value: None })
     }
 
     /// Waits for the next update, starting with the current state. Dropping the future never loses an update.
@@ -81,8 +81,8 @@ impl Watch {
                 Step::Silent => None,
                 _ => watching.locks().next().and_then(value_of),
             };
-            if self.reported.as_ref() != Some(&value) {
-                return Ok(self.reported.insert(value).clone());
+            if self.last_value.as_ref() != Some(&value) {
+                return Ok(self.last_value.insert(value).clone());
             }
         }
     }

@@ -83,7 +83,7 @@ impl Page {
     }
 
     /// Adds a family with a sample for each pair of values of two labels.
-    pub fn paired<'a, V: Display>(
+    pub fn with_two_labels<'a, V: Display>(
         &mut self,
         family: &Family,
         [first, second]: [&str; 2],
@@ -97,7 +97,7 @@ impl Page {
     }
 
     /// Adds an info-style family, whose value is always 1 and whose labels carry the information.
-    pub fn facts(&mut self, family: &Family, labels: &[(&str, &str)]) {
+    pub fn info(&mut self, family: &Family, labels: &[(&str, &str)]) {
         self.write_header(family);
         let labels: Vec<_> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escaped(text))).collect();
         self.sample(family, format_args!("{{{}}} 1", labels.join(",")));
@@ -157,7 +157,7 @@ mod tests {
         let mut page = Page::new("a");
         page.value(&family(Kind::Counter), 7);
         page.labelled(&family(Kind::Gauge), "member", [(2, 0.5)]);
-        page.facts(&family(Kind::Gauge), &[("name", "a \"b\"\\\n"), ("mode", "nvm")]);
+        page.info(&family(Kind::Gauge), &[("name", "a \"b\"\\\n"), ("mode", "nvm")]);
         assert_eq!(
             page.text(),
             "# HELP a_b What it is.\n# TYPE a_b counter\na_b 7\n\

@@ -205,15 +205,15 @@ fn version_with(view: &[u8]) -> u8 {
 
 /// Writes a backup file part by part, and verifies that the state matches the header.
 pub struct BackupWriter<W> {
-    to: W,
+    writer: W,
     header: BackupHeader,
-    written: u64,
+    written_bytes: u64,
     checksum: u32,
 }
 
 impl<W> fmt::Debug for BackupWriter<W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BackupWriter").field("header", &self.header).field("written", &self.written).finish()
+        f.debug_struct("BackupWriter").field("header", &self.header).field("written", &self.written_bytes).finish()
     }
 }
 
@@ -224,7 +224,7 @@ impl<W: Write> BackupWriter<W> {
     /// Fails if the header cannot be written.
     pub fn begin(mut to: W, header: BackupHeader, view: &[u8]) -> io::Result<Self> {
         to.write_all(&header.encode_with_view(view))?;
-        Ok(BackupWriter { to, header, written: 0, checksum: 0 })
+        Ok(BackupWriter { writer: to, header, written_bytes: 0, checksum: 0 })
     }
 
     /// Writes the next part of the state.
@@ -232,17 +232,17 @@ impl<W: Write> BackupWriter<W> {
     /// # Errors
     /// Fails if the part cannot be written, or the state is longer than the header says.
     pub fn part(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.written += bytes.len() as u64;
-        if self.written > self.header.state_bytes {
+        self.written_bytes += bytes.len() as u64;
+        if self.written_bytes > self.header.state_bytes {
             return Err(io::Error::other("the member sent more bytes than the backup's header says"));
         }
         self.checksum = crc32c::crc32c_append(self.checksum, bytes);
-        self.to.write_all(bytes)
+        self.writer.write_all(bytes)
     }
 
     /// Number of state bytes written so far, which is the offset of the next part.
     pub fn written(&self) -> u64 {
-        self.written
+        self.written_bytes
     }
 
     /// Finishes the backup after its last part, and returns the writer.
@@ -250,11 +250,11 @@ impl<W: Write> BackupWriter<W> {
     /// # Errors
     /// Fails if the state is incomplete or its checksum does not match.
     pub fn finish(self) -> io::Result<W> {
-        let is_whole = (self.written, self.checksum) == (self.header.state_bytes, self.header.state_crc32c);
+        let is_whole = (self.written_bytes, self.checksum) == (self.header.state_bytes, self.header.state_crc32c);
         if !is_whole {
             return Err(io::Error::other("the received state does not match the backup's header"));
         }
-        Ok(self.to)
+        Ok(self.writer)
     }
 }
 

@@ -196,7 +196,7 @@ impl WatchedLock {
     pub fn apply(&mut self, change: &LockChange) {
         match change {
             LockChange::Granted(holder) => {
-                self.forget(holder.session);
+                self.remove_session(holder.session);
                 if self.holders.len() < PAGE_MAX_ENTRIES {
                     let place = |held: &WatchedHolder| {
                         (held.holder.token, held.holder.session) < (holder.token, holder.session)
@@ -206,17 +206,17 @@ impl WatchedLock {
                 }
             }
             LockChange::Downgraded { session, token } => {
-                if let Some(held) = self.held(*session, *token) {
+                if let Some(held) = self.holder_mut(*session, *token) {
                     held.holder.mode = Mode::Shared;
                 }
             }
             LockChange::Published { session, token, value } => {
-                if let Some(held) = self.held(*session, *token) {
+                if let Some(held) = self.holder_mut(*session, *token) {
                     held.value = Some(value.clone());
                 }
             }
             LockChange::Released { session, .. } | LockChange::Lost { session, .. } | LockChange::Left { session } => {
-                self.forget(*session);
+                self.remove_session(*session);
             }
             LockChange::Waiting(waiter) => {
                 if self.waiters.len() < PAGE_MAX_ENTRIES {
@@ -226,11 +226,11 @@ impl WatchedLock {
         }
     }
 
-    fn held(&mut self, session: SessionId, token: FencingToken) -> Option<&mut WatchedHolder> {
+    fn holder_mut(&mut self, session: SessionId, token: FencingToken) -> Option<&mut WatchedHolder> {
         self.holders.iter_mut().find(|held| (held.holder.session, held.holder.token) == (session, token))
     }
 
-    fn forget(&mut self, session: SessionId) {
+    fn remove_session(&mut self, session: SessionId) {
         self.holders.retain(|held| held.holder.session != session);
         self.waiters.retain(|waiter| waiter.session != session);
     }

@@ -20,7 +20,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::descriptors::dup_to_high_fd;
 use crate::hello::Offer;
 use crate::read_share::{ReadShare, SharedReader};
-use crate::tls::{Tls, is_valid_for, list, names, uris};
+use crate::tls::{Tls, format_names, is_valid_for, names, uris};
 use crate::{HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Welcome, balancer, handshake};
 
 /// Idle time before the first keepalive probe, and the interval between probes. Sockets are limited, so a dead host
@@ -45,7 +45,7 @@ pub struct Connection {
     offer: Offer,
     is_forwarded: bool,
     /// Whether another process forwards the connection.
-    pub(crate) has_mark: bool,
+    pub(crate) has_forwarding_mark: bool,
 }
 
 /// Limits how long the peer may go without reading what we write.
@@ -113,7 +113,7 @@ impl Connection {
             reader: None,
             offer: Offer::default(),
             is_forwarded: false,
-            has_mark: false,
+            has_forwarding_mark: false,
         }
     }
 
@@ -223,7 +223,7 @@ impl Connection {
     }
 
     /// Rejects a caller whose first bytes have not been read.
-    pub async fn refuse_unread(mut self, reason: &str) {
+    pub async fn reject_unread(mut self, reason: &str) {
         if self.welcome(&Welcome::Refused(reason.into())).await.is_ok() {
             handshake::linger(self).await;
         }
@@ -242,7 +242,11 @@ impl Connection {
     pub async fn secured_in_turn(self, tls: &Tls, queue: Option<&HandshakeQueue>) -> Result<Option<Self>, String> {
         let Stream::Plain(socket) = self.stream else { return Ok(Some(self)) };
         let secured = handshake::accept(tls, socket, queue).await?.map(Connection::secure);
-        Ok(secured.map(|secured| Connection { is_forwarded: self.is_forwarded, has_mark: self.has_mark, ..secured }))
+        Ok(secured.map(|secured| Connection {
+            is_forwarded: self.is_forwarded,
+            has_forwarding_mark: self.has_forwarding_mark,
+            ..secured
+        }))
     }
 
     /// Returns whether the peer presented a certificate for this name.
@@ -279,7 +283,7 @@ impl Connection {
 
     /// Formats [`Connection::names`] for display.
     pub fn names_line(&self) -> String {
-        list(&self.names())
+        format_names(&self.names())
     }
 
     /// Reads the caller's hello on the listening side.
@@ -324,7 +328,7 @@ impl StallLimit {
 }
 
 /// Passes on the result of a write, or returns an error if the peer has not read for too long.
-fn limited<T>(
+fn apply_stall_limit<T>(
     stall_limit: &mut Option<StallLimit>,
     poll: Poll<io::Result<T>>,
     cx: &mut Context<'_>,
@@ -384,7 +388,7 @@ impl AsyncWrite for Connection {
             Stream::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
         };
-        limited(stall_limit, written, cx)
+        apply_stall_limit(stall_limit, written, cx)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -394,7 +398,7 @@ impl AsyncWrite for Connection {
             Stream::Tls(stream) => Pin::new(stream).poll_flush(cx),
         };
         // With TLS, a write may only reach a buffer, in which case it is the flush that waits for the peer.
-        if flushed.is_pending() { limited(stall_limit, flushed, cx) } else { flushed }
+        if flushed.is_pending() { apply_stall_limit(stall_limit, flushed, cx) } else { flushed }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

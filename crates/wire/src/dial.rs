@@ -10,7 +10,7 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::balancer::{BALANCER_FULL_HINT, NO_TERMINATION, PASS_THROUGH};
 use crate::connection::Socket;
 use crate::hello::Offer;
-use crate::look_up::{self, DialOrder, LookUps};
+use crate::look_up::{self, DialOrder, Resolver};
 use crate::tls::{Expected, Tls};
 use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake, readable};
 
@@ -89,7 +89,7 @@ pub async fn dial(
     timeout: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
     Dial { tls, hello, first_frames: &Vec::new, timeout, handshake_limit: None }
-        .endpoint(look_up::of_this_process(), endpoint)
+        .dial_endpoint(look_up::of_this_process(), endpoint)
         .await
 }
 
@@ -110,7 +110,7 @@ pub async fn dial_with_handshake_limit(
     limit: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
     Dial { tls, hello, first_frames, timeout, handshake_limit: Some(limit) }
-        .endpoint(look_up::of_this_process(), endpoint)
+        .dial_endpoint(look_up::of_this_process(), endpoint)
         .await
 }
 
@@ -145,9 +145,9 @@ struct Dial<'a> {
 }
 
 impl Dial<'_> {
-    async fn endpoint(&self, hosts: &LookUps, endpoint: &Endpoint) -> Result<Dialled, DialError> {
+    async fn dial_endpoint(&self, hosts: &Resolver, endpoint: &Endpoint) -> Result<Dialled, DialError> {
         match endpoint {
-            Endpoint::Tcp(name) => self.host(hosts, name).await,
+            Endpoint::Tcp(name) => self.dial_host(hosts, name).await,
             Endpoint::Unix(path) => {
                 let socket = Socket::Unix(self.with_timeout(UnixStream::connect(path)).await??);
                 self.greet(socket).await
@@ -156,7 +156,7 @@ impl Dial<'_> {
     }
 
     /// Dials the addresses of `HOST:PORT` until one answers the hello.
-    async fn host(&self, hosts: &LookUps, name: &str) -> Result<Dialled, DialError> {
+    async fn dial_host(&self, hosts: &Resolver, name: &str) -> Result<Dialled, DialError> {
         let mut addresses = hosts.find(name, self.timeout / LOOKUP_TIMEOUT_DIVISOR).await?;
         // The name may resolve to all members, and a client may be searching for the primary.
         hosts.sort_for_dialling(
@@ -169,7 +169,7 @@ impl Dial<'_> {
         let mut running = FuturesUnordered::new();
         loop {
             let newest = waiting.next();
-            running.extend(newest.map(|address| async move { (address, self.address(address).await) }));
+            running.extend(newest.map(|address| async move { (address, self.dial_address(address).await) }));
             let ended = match newest {
                 // A hung member must not keep us from trying the other addresses.
                 Some(newest) if self.handshake_limit.is_some() && waiting.len() > 0 => {
@@ -194,7 +194,7 @@ impl Dial<'_> {
                 }
             }
         }
-        let failure = failures.into_iter().max_by_key(information);
+        let failure = failures.into_iter().max_by_key(error_rank);
         Err(failure.unwrap_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -205,7 +205,7 @@ impl Dial<'_> {
         }))
     }
 
-    async fn address(&self, address: SocketAddr) -> Result<Dialled, DialError> {
+    async fn dial_address(&self, address: SocketAddr) -> Result<Dialled, DialError> {
         self.greet(Socket::tcp(self.with_timeout(connect(address)).await??)?).await
     }
 
@@ -213,9 +213,9 @@ impl Dial<'_> {
     async fn greet(&self, socket: Socket) -> Result<Dialled, DialError> {
         let Some(limit) = self.handshake_limit else {
             let connection = self.with_timeout(self.secure(socket)).await??;
-            return self.with_timeout(exchange(connection, *self.hello, (self.first_frames)())).await?;
+            return self.with_timeout(exchange_hello(connection, *self.hello, (self.first_frames)())).await?;
         };
-        let both = async { exchange(self.secure(socket).await?, *self.hello, (self.first_frames)()).await };
+        let both = async { exchange_hello(self.secure(socket).await?, *self.hello, (self.first_frames)()).await };
         tokio::time::timeout(limit, Box::pin(both)).await.map_err(|_| DialError::Timeout(limit))?
     }
 
@@ -230,7 +230,7 @@ impl Dial<'_> {
     }
 }
 
-async fn exchange(mut connection: Connection, hello: Hello, first_frames: Vec<u8>) -> Result<Dialled, DialError> {
+async fn exchange_hello(mut connection: Connection, hello: Hello, first_frames: Vec<u8>) -> Result<Dialled, DialError> {
     let has_tls = connection.has_tls();
     let frames = async {
         hello.write(&mut connection, &first_frames).await?;
@@ -267,7 +267,7 @@ async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 
 /// Ranks how much one address's error says about the host. An unroutable address says the least, since `localhost` may
 /// have one for IPv6. We only report that nothing is listening if all other addresses agree.
-fn information(error: &DialError) -> u8 {
+fn error_rank(error: &DialError) -> u8 {
     use io::ErrorKind::{AddrNotAvailable, NetworkUnreachable};
     match error {
         DialError::Io(error) if matches!(error.kind(), AddrNotAvailable | NetworkUnreachable) => 0,
@@ -337,14 +337,14 @@ mod tests {
     }
 
     /// Mimics a stopped process: the system accepts its connections, but nothing answers.
-    fn stopped() -> (std::net::TcpListener, SocketAddr) {
+    fn unresponsive_listener() -> (std::net::TcpListener, SocketAddr) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it has one");
         (listener, address)
     }
 
     /// Mimics a host that ignores connection requests, by filling its accept queue.
-    async fn silent() -> (tokio::net::TcpListener, Vec<TcpStream>, SocketAddr) {
+    async fn saturated_listener() -> (tokio::net::TcpListener, Vec<TcpStream>, SocketAddr) {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
         let listener = socket.listen(1).expect("it listens");
@@ -357,24 +357,24 @@ mod tests {
     }
 
     /// An address at which nothing is listening.
-    fn closed() -> (tokio::net::TcpSocket, SocketAddr) {
+    fn closed_port() -> (tokio::net::TcpSocket, SocketAddr) {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
         let address = socket.local_addr().expect("it has one");
         (socket, address)
     }
 
-    fn resolving_to(addresses: &[SocketAddr]) -> LookUps {
+    fn resolving_to(addresses: &[SocketAddr]) -> Resolver {
         let addresses = addresses.to_vec();
-        LookUps::new(move |_| Ok(addresses.clone()))
+        Resolver::new(move |_| Ok(addresses.clone()))
     }
 
     /// Returns the id of the member that answers at a host name.
-    async fn answering_member(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
+    async fn answering_member(hosts: &Resolver, role: Role) -> Result<u64, DialError> {
         let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
         let dialled =
             Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, handshake_limit: None }
-                .host(hosts, NAME)
+                .dial_host(hosts, NAME)
                 .await;
         dialled.map(|(_, _, member)| member)
     }
@@ -385,22 +385,22 @@ mod tests {
         let address = member(2).await;
         server.answers(Ok(address));
         for _ in 0..3 {
-            let dialled = tokio::time::timeout(4 * TIMEOUT, answering_member(&server.look_ups, Role::Client)).await;
+            let dialled = tokio::time::timeout(4 * TIMEOUT, answering_member(&server.resolver, Role::Client)).await;
             assert_eq!(dialled.expect("without waiting for the name server").expect("welcomed"), 2);
-            server.look_ups.on_failure(NAME, address);
+            server.resolver.on_failure(NAME, address);
         }
     }
 
     #[tokio::test]
     async fn a_silent_address_does_not_hide_the_next() {
-        let (_listener, _waiting, silent) = silent().await;
+        let (_listener, _waiting, silent) = saturated_listener().await;
         let hosts = resolving_to(&[silent, member(2).await]);
         assert_eq!(answering_member(&hosts, Role::Client).await.expect("welcomed"), 2);
     }
 
     #[tokio::test]
     async fn a_stopped_member_does_not_hide_others_at_the_same_name_and_is_then_dialled_last() {
-        let (listener, stopped) = stopped();
+        let (listener, stopped) = unresponsive_listener();
         let hosts = resolving_to(&[stopped, member(2).await, member(3).await]);
         for expected in [2, 3, 2, 3] {
             assert_eq!(answering_member(&hosts, Role::Client).await.expect("welcomed"), expected);
@@ -428,7 +428,7 @@ mod tests {
             welcome_all(slow, 1).await;
         };
         tokio::select! {
-            dialled = dial.host(&hosts, NAME) => assert_eq!(dialled.expect("welcomed").2, 1),
+            dialled = dial.dial_host(&hosts, NAME) => assert_eq!(dialled.expect("welcomed").2, 1),
             () = members => panic!("the members have stopped"),
         }
     }
@@ -473,9 +473,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_counts_as_gone_only_if_it_listens_at_none_of_its_addresses() {
-        let (_listener, stopped) = stopped();
-        let (_first, first) = closed();
-        let (_second, second) = closed();
+        let (_listener, stopped) = unresponsive_listener();
+        let (_first, first) = closed_port();
+        let (_second, second) = closed_port();
         for (addresses, is_gone) in [([stopped, first], false), ([first, stopped], false), ([first, second], true)] {
             let error = answering_member(&resolving_to(&addresses), Role::Peer).await.expect_err("no member answers");
             assert_eq!(error.is_connection_refused(), is_gone, "{error}");

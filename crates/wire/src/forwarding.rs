@@ -33,7 +33,7 @@ impl Connection {
         if first == MARKER_BYTE {
             self.read_u8().await?;
             self.set_forwarded();
-            self.has_mark = true;
+            self.has_forwarding_mark = true;
         }
         Ok(())
     }
@@ -41,7 +41,7 @@ impl Connection {
     /// The host of the process that forwards this connection over TCP, if there is one.
     pub fn forwarder(&self) -> Option<IpAddr> {
         match self.socket() {
-            Socket::Tcp(stream) if self.has_mark => Some(stream.peer_addr().ok()?.ip()),
+            Socket::Tcp(stream) if self.has_forwarding_mark => Some(stream.peer_addr().ok()?.ip()),
             _ => None,
         }
     }

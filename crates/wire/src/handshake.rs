@@ -59,7 +59,7 @@ pub(crate) async fn accept(
     }
 
     // Restart the timeout, so that time spent in the queue does not count.
-    let result = timeout(HELLO_TIMEOUT, start.into_stream(tls.sides().server).into_fallible()).await;
+    let result = timeout(HELLO_TIMEOUT, start.into_stream(tls.configs().server).into_fallible()).await;
     drop(waiting);
     match result.map_err(too_late)? {
         Ok(stream) => Ok(Some(stream.into())),
@@ -105,7 +105,7 @@ pub(crate) async fn connect(
 ) -> Result<TlsStream<Socket>, DialError> {
     tls.refresh();
     let name = tls.expected_name(expected).map_err(|error| DialError::Tls(error.to_string()))?;
-    let mut client = tls.sides().client;
+    let mut client = tls.configs().client;
     if let Some(wanted) = wanted {
         Arc::make_mut(&mut client).alpn_protocols = vec![wanted.protocol()];
     }
@@ -222,12 +222,12 @@ fn describe_handshake_error(error: &Error, peer: &str) -> String {
             AlertDescription::DecodeError => format!("{peer} could not decode the TLS handshake"),
             other => format!("{peer} aborted the TLS handshake (alert {other:?}); see its log for the reason"),
         },
-        other => words(other, &format!("{peer}'s certificate")),
+        other => describe_tls_error(other, &format!("{peer}'s certificate")),
     }
 }
 
 /// Describes an error in one line. `whose` says which certificate was checked.
-pub(crate) fn words(error: &Error, whose: &str) -> String {
+pub(crate) fn describe_tls_error(error: &Error, whose: &str) -> String {
     match error {
         Error::InvalidCertificate(problem) => describe_certificate_error(problem, whose),
         other => format!("TLS error: {other}"),
@@ -246,10 +246,10 @@ fn describe_certificate_error(problem: &CertificateError, whose: &str) -> String
             format!("{whose} is not valid yet; check the clocks")
         }
         CertificateError::InvalidPurposeContext { required, presented } => {
-            let presented: Vec<_> = presented.iter().map(purpose).collect();
+            let presented: Vec<_> = presented.iter().map(describe_purpose).collect();
             let presented =
                 if presented.is_empty() { "nothing".into() } else { format!("only {}", presented.join(" and ")) };
-            let required = purpose(required);
+            let required = describe_purpose(required);
             format!(
                 "{whose} is not valid for {required}, because its extended key usage allows {presented}; reissue it \
                  with {required} enabled"
@@ -278,7 +278,7 @@ fn describe_certificate_error(problem: &CertificateError, whose: &str) -> String
     }
 }
 
-fn purpose(purpose: &ExtendedKeyPurpose) -> String {
+fn describe_purpose(purpose: &ExtendedKeyPurpose) -> String {
     match purpose {
         ExtendedKeyPurpose::ClientAuth => "client authentication".into(),
         ExtendedKeyPurpose::ServerAuth => "server authentication".into(),

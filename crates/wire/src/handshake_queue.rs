@@ -27,31 +27,31 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The handshake queue of one listener.
 #[derive(Debug)]
 pub struct HandshakeQueue {
-    starts: Semaphore,
+    start_permits: Semaphore,
     /// Arrival time of each caller whose handshake has not finished. Later callers have higher keys.
     arrivals: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// A caller whose handshake is queued or running.
-pub(crate) struct Waiting<'a> {
+pub(crate) struct QueuedCaller<'a> {
     key: u64,
     queue: &'a HandshakeQueue,
 }
 
 impl Default for HandshakeQueue {
     fn default() -> Self {
-        HandshakeQueue { starts: Semaphore::new(STARTS_PER_YIELD_MAX), arrivals: Mutex::default() }
+        HandshakeQueue { start_permits: Semaphore::new(STARTS_PER_YIELD_MAX), arrivals: Mutex::default() }
     }
 }
 
 impl HandshakeQueue {
     /// Includes a caller in [`HandshakeQueue::longest_wait`] until the result is dropped. The connection limit bounds
     /// the queue.
-    pub(crate) fn arrive(&self) -> Waiting<'_> {
+    pub(crate) fn arrive(&self) -> QueuedCaller<'_> {
         let mut arrivals = self.arrivals();
         let key = arrivals.keys().next_back().map_or(0, |last| last + 1);
         arrivals.insert(key, Instant::now());
-        Waiting { key, queue: self }
+        QueuedCaller { key, queue: self }
     }
 
     /// The age of the oldest handshake that is queued or running, or zero if there is none.
@@ -64,12 +64,12 @@ impl HandshakeQueue {
     }
 }
 
-impl Waiting<'_> {
+impl QueuedCaller<'_> {
     /// Waits until the caller's handshake may start. Returns false if the caller has disconnected.
     pub(crate) async fn wait_for_turn(&self, has_gone: impl Fn() -> bool) -> bool {
         loop {
             let turn = async {
-                let _permit = self.queue.starts.acquire().await;
+                let _permit = self.queue.start_permits.acquire().await;
                 // Let other tasks run while the caller holds the permit. On a member that is short of CPU time, this
                 // takes a while.
                 tokio::task::yield_now().await;
@@ -85,7 +85,7 @@ impl Waiting<'_> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for QueuedCaller<'_> {
     fn drop(&mut self) {
         self.queue.arrivals().remove(&self.key);
     }
@@ -95,7 +95,7 @@ impl Drop for Waiting<'_> {
 impl HandshakeQueue {
     /// Keeps all callers waiting until the result is dropped.
     pub(crate) fn block(&self) -> impl Sized {
-        self.starts.try_acquire_many(STARTS_PER_YIELD_MAX as u32).expect("no caller has a permit")
+        self.start_permits.try_acquire_many(STARTS_PER_YIELD_MAX as u32).expect("no caller has a permit")
     }
 }
 

@@ -33,7 +33,7 @@ enum Bound {
         /// One socket per address. Never empty.
         sockets: Vec<TcpListener>,
         /// Rotates which socket is polled first, so that a busy one cannot starve the others.
-        turn: AtomicUsize,
+        next_socket: AtomicUsize,
     },
     Unix(UnixListener),
 }
@@ -49,7 +49,7 @@ impl Listener {
         let socket = match endpoint {
             Endpoint::Tcp(name) => {
                 let sockets = bind_local(lookup_host(name).await?).await?;
-                Bound::Tcp { sockets, turn: AtomicUsize::new(0) }
+                Bound::Tcp { sockets, next_socket: AtomicUsize::new(0) }
             }
             Endpoint::Unix(path) => {
                 remove_dead_socket(path).await?;
@@ -98,7 +98,7 @@ impl Listener {
     /// Returns any I/O error, for example when file descriptors run out. The listener remains usable.
     pub async fn accept(&self) -> io::Result<Connection> {
         Ok(Connection::plain(match &self.socket {
-            Bound::Tcp { sockets, turn } => {
+            Bound::Tcp { sockets, next_socket: turn } => {
                 let (before, after) = sockets.split_at(turn.fetch_add(1, Ordering::Relaxed) % sockets.len());
                 let (accepted, ..) = select_all(after.iter().chain(before).map(|it| Box::pin(it.accept()))).await;
                 Socket::tcp(accepted?.0)?
@@ -173,7 +173,8 @@ mod tests {
     #[tokio::test]
     async fn every_address_accepts_connections_and_an_address_in_use_is_an_error() {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let listener = Listener { socket: Bound::Tcp { sockets: vec![bind().await, bind().await], turn: 0.into() } };
+        let listener =
+            Listener { socket: Bound::Tcp { sockets: vec![bind().await, bind().await], next_socket: 0.into() } };
         for address in listener.addresses().flat_map(|address| [address; 2]) {
             let dialled = TcpStream::connect(address).await.expect("connected");
             let accepted = listener.accept().await.expect("a connection");

@@ -36,9 +36,9 @@ const FAILED_ADDRESS_PENALTY: Duration = Duration::from_secs(10);
 const TEMPORARY: io::ErrorKind = io::ErrorKind::ResourceBusy;
 
 /// Returns this process's lookup table.
-pub(crate) fn of_this_process() -> &'static LookUps {
-    static HOSTS: PerProcess<LookUps> = PerProcess::new();
-    HOSTS.get(|| LookUps::new(system_resolve))
+pub(crate) fn of_this_process() -> &'static Resolver {
+    static HOSTS: PerProcess<Resolver> = PerProcess::new();
+    HOSTS.get(|| Resolver::new(system_resolve))
 }
 
 /// Resolves `HOST:PORT`. The standard library does not report whether a failure is temporary.
@@ -69,12 +69,12 @@ type Resolve = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 type Resolved = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
-pub(crate) struct LookUps {
-    names: Arc<Mutex<BTreeMap<String, Name>>>,
+pub(crate) struct Resolver {
+    names: Arc<Mutex<BTreeMap<String, CachedName>>>,
     resolve: Arc<Resolve>,
 }
 
-struct Name {
+struct CachedName {
     /// Addresses in the last successful answer.
     addresses: Vec<SocketAddr>,
     /// When that answer arrived. `None` after a dial to these addresses has failed.
@@ -90,12 +90,12 @@ struct Name {
 #[derive(Default)]
 struct RecentDials {
     /// Address that answered last.
-    answered: Option<SocketAddr>,
+    last_answered: Option<SocketAddr>,
     /// Addresses that failed within [`FAILED_ADDRESS_PENALTY`], with the time of the failure.
-    failed: BTreeMap<SocketAddr, Instant>,
+    failed_at: BTreeMap<SocketAddr, Instant>,
 }
 
-impl Name {
+impl CachedName {
     fn is_fresh(&self) -> bool {
         self.resolved_at.is_some_and(|resolved_at| resolved_at.elapsed() < CACHE_TTL)
     }
@@ -105,9 +105,9 @@ impl Name {
     }
 }
 
-impl LookUps {
+impl Resolver {
     pub(crate) fn new(resolve: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Self {
-        LookUps { names: Arc::default(), resolve: Arc::new(resolve) }
+        Resolver { names: Arc::default(), resolve: Arc::new(resolve) }
     }
 
     /// Returns the addresses of `HOST:PORT`.
@@ -157,12 +157,16 @@ impl LookUps {
     }
 
     /// Returns the entry for a name, which is either fresh or being looked up.
-    fn look_up<'a>(&self, names: &'a mut BTreeMap<String, Name>, address: &str) -> io::Result<&'a mut Name> {
+    fn look_up<'a>(
+        &self,
+        names: &'a mut BTreeMap<String, CachedName>,
+        address: &str,
+    ) -> io::Result<&'a mut CachedName> {
         if !names.get(address).is_some_and(|name| name.is_fresh() || name.is_being_looked_up()) {
             make_room(names, address)?;
             let result = self.start(address)?;
             let (addresses, dials) = names.remove(address).map(|name| (name.addresses, name.dials)).unwrap_or_default();
-            let name = Name { addresses, resolved_at: None, started_at: Instant::now(), result, dials };
+            let name = CachedName { addresses, resolved_at: None, started_at: Instant::now(), result, dials };
             names.insert(address.to_owned(), name);
         }
         Ok(names.get_mut(address).expect("a missing name was added"))
@@ -192,19 +196,19 @@ impl LookUps {
     /// Sorts a name's addresses into dial order.
     pub(crate) fn sort_for_dialling(&self, name: &str, addresses: &mut [SocketAddr], turn: DialOrder) {
         let mut names = lock(&self.names);
-        let Some(Name { dials, .. }) = names.get_mut(name) else { return };
-        if let Some(index) = addresses.iter().position(|address| Some(*address) == dials.answered) {
+        let Some(CachedName { dials, .. }) = names.get_mut(name) else { return };
+        if let Some(index) = addresses.iter().position(|address| Some(*address) == dials.last_answered) {
             addresses.rotate_left(index + usize::from(turn == DialOrder::Next));
         }
-        dials.failed.retain(|_, failed_at| failed_at.elapsed() < FAILED_ADDRESS_PENALTY);
-        addresses.sort_by_key(|address| dials.failed.get(address).copied());
+        dials.failed_at.retain(|_, failed_at| failed_at.elapsed() < FAILED_ADDRESS_PENALTY);
+        addresses.sort_by_key(|address| dials.failed_at.get(address).copied());
     }
 
     /// Records that a member answered at one of the name's addresses.
     pub(crate) fn on_answer(&self, name: &str, address: SocketAddr) {
-        if let Some(Name { dials, .. }) = lock(&self.names).get_mut(name) {
-            dials.answered = Some(address);
-            dials.failed.remove(&address);
+        if let Some(CachedName { dials, .. }) = lock(&self.names).get_mut(name) {
+            dials.last_answered = Some(address);
+            dials.failed_at.remove(&address);
         }
     }
 
@@ -212,13 +216,13 @@ impl LookUps {
     pub(crate) fn on_failure(&self, name: &str, address: SocketAddr) {
         if let Some(name) = lock(&self.names).get_mut(name) {
             name.resolved_at = None;
-            name.dials.failed.insert(address, Instant::now());
+            name.dials.failed_at.insert(address, Instant::now());
         }
     }
 }
 
 /// Evicts the name with the oldest lookup if there is no room for another one.
-fn make_room(names: &mut BTreeMap<String, Name>, address: &str) -> io::Result<()> {
+fn make_room(names: &mut BTreeMap<String, CachedName>, address: &str) -> io::Result<()> {
     if names.len() < NAMES_MAX || names.contains_key(address) {
         return Ok(());
     }
@@ -249,8 +253,8 @@ pub(crate) mod tests {
 
     /// A name server that answers when the test says so.
     pub(crate) struct NameServer {
-        pub(crate) look_ups: LookUps,
-        pub(crate) asked: Arc<AtomicUsize>,
+        pub(crate) resolver: Resolver,
+        pub(crate) queries: Arc<AtomicUsize>,
         to_answer: mpsc::Sender<Result<SocketAddr, io::ErrorKind>>,
     }
 
@@ -263,12 +267,12 @@ pub(crate) mod tests {
             let answers = Mutex::new(answers);
             let asked = Arc::new(AtomicUsize::new(0));
             let count = Arc::clone(&asked);
-            let look_ups = LookUps::new(move |_| {
+            let look_ups = Resolver::new(move |_| {
                 count.fetch_add(1, Ordering::Relaxed);
                 let answer: Result<SocketAddr, io::ErrorKind> = lock(&answers).recv().map_err(io::Error::other)?;
                 answer.map(|address| vec![address]).map_err(io::Error::from)
             });
-            NameServer { look_ups, asked, to_answer }
+            NameServer { resolver: look_ups, queries: asked, to_answer }
         }
 
         pub(crate) fn answers(&self, answer: Result<SocketAddr, io::ErrorKind>) {
@@ -276,7 +280,7 @@ pub(crate) mod tests {
         }
 
         fn query_count(&self) -> usize {
-            self.asked.load(Ordering::Relaxed)
+            self.queries.load(Ordering::Relaxed)
         }
     }
 
@@ -289,15 +293,15 @@ pub(crate) mod tests {
     async fn dials_share_a_lookup_until_one_of_them_fails() {
         let server = NameServer::start();
         server.answers(Ok(AT));
-        let both = tokio::join!(server.look_ups.find("host:1", TIMEOUT), server.look_ups.find("host:1", TIMEOUT));
+        let both = tokio::join!(server.resolver.find("host:1", TIMEOUT), server.resolver.find("host:1", TIMEOUT));
         assert_eq!((both.0.expect("an answer"), both.1.expect("an answer")), (vec![AT], vec![AT]));
-        server.look_ups.find("host:1", TIMEOUT).await.expect("known");
+        server.resolver.find("host:1", TIMEOUT).await.expect("known");
         assert_eq!(server.query_count(), 1);
-        server.look_ups.on_failure("host:1", AT);
+        server.resolver.on_failure("host:1", AT);
         server.answers(Ok(AT));
-        server.look_ups.find("host:1", TIMEOUT).await.expect("an answer");
+        server.resolver.find("host:1", TIMEOUT).await.expect("an answer");
         assert_eq!(server.query_count(), 2);
-        assert_eq!(server.look_ups.find("127.0.0.1:7101", TIMEOUT).await.expect("no name"), [AT]);
+        assert_eq!(server.resolver.find("127.0.0.1:7101", TIMEOUT).await.expect("no name"), [AT]);
         assert_eq!(server.query_count(), 2);
     }
 
@@ -305,20 +309,20 @@ pub(crate) mod tests {
     async fn old_addresses_are_used_if_the_name_server_fails_and_forgotten_if_the_name_is_gone() {
         let server = NameServer::start();
         server.answers(Ok(AT));
-        server.look_ups.find("host:1", TIMEOUT).await.expect("an answer");
+        server.resolver.find("host:1", TIMEOUT).await.expect("an answer");
         let gone = io::ErrorKind::Other;
         for (answer, found) in [(TEMPORARY, Some(vec![AT])), (gone, None), (gone, None)] {
-            server.look_ups.on_failure("host:1", AT);
+            server.resolver.on_failure("host:1", AT);
             server.answers(Err(answer));
-            assert_eq!(server.look_ups.find("host:1", TIMEOUT).await.ok(), found, "{answer}");
+            assert_eq!(server.resolver.find("host:1", TIMEOUT).await.ok(), found, "{answer}");
         }
     }
 
     #[tokio::test]
     async fn the_number_of_names_and_threads_is_limited() {
         let server = NameServer::start();
-        let LookUps { names, .. } = &server.look_ups;
-        let find = |number: usize| server.look_ups.look_up(&mut lock(names), &number.to_string()).map(drop);
+        let Resolver { names, .. } = &server.resolver;
+        let find = |number: usize| server.resolver.look_up(&mut lock(names), &number.to_string()).map(drop);
         for number in 0..NAMES_MAX {
             find(number).expect("there is room");
         }

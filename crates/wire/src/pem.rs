@@ -41,7 +41,7 @@ pub(crate) fn certificates(bytes: Vec<u8>) -> Result<Vec<(usize, CertificateDer<
     for section in &sections {
         if matches!(&*section.label, "CERTIFICATE" | "X509 CERTIFICATE") {
             let pem = section.pem("CERTIFICATE");
-            let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| section.damaged())?;
+            let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| section.damaged_error())?;
             found.push((section.line, certificate));
         }
     }
@@ -64,7 +64,7 @@ pub(crate) fn private_key(bytes: Vec<u8>) -> Result<PrivateKeyDer<'static>, Stri
     if !matches!(&*key.label, "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY") {
         return Err(format!("line {line}: the format '{}' is not supported; convert it to PKCS #8", key.label));
     }
-    PrivateKeyDer::from_pem_slice(key.pem(&key.label).as_bytes()).map_err(|_| key.damaged())
+    PrivateKeyDer::from_pem_slice(key.pem(&key.label).as_bytes()).map_err(|_| key.damaged_error())
 }
 
 impl Section {
@@ -74,7 +74,7 @@ impl Section {
     }
 
     /// Returns the error for a section that this parser rejects.
-    fn damaged(&self) -> String {
+    fn damaged_error(&self) -> String {
         let is_base_64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
         let problem = match find_character(&self.body, |c| !is_base_64(c)) {
             Some(position) => format!("it contains {position}, which is not base64"),

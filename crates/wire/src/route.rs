@@ -143,9 +143,9 @@ pub struct Route {
     hint: Option<Endpoint>,
     hints_followed: u32,
     /// Number of servers tried since the last success, not counting hinted ones.
-    since_success: usize,
+    tries_since_success: usize,
     /// Number of dials that have timed out since the last success.
-    silences: usize,
+    dial_timeouts: usize,
     failures: Failures,
 }
 
@@ -157,8 +157,8 @@ impl Route {
             next: 0,
             hint: None,
             hints_followed: 0,
-            since_success: 0,
-            silences: 0,
+            tries_since_success: 0,
+            dial_timeouts: 0,
             failures: Failures::default(),
         })
     }
@@ -176,10 +176,10 @@ impl Route {
         self.hints_followed = 0;
 
         let endpoint = self.endpoints[self.next % self.endpoints.len()].clone();
-        let rounds = self.since_success / self.endpoints.len();
-        let starts_round = self.since_success.is_multiple_of(self.endpoints.len());
+        let rounds = self.tries_since_success / self.endpoints.len();
+        let starts_round = self.tries_since_success.is_multiple_of(self.endpoints.len());
         self.next = (self.next + 1) % self.endpoints.len();
-        self.since_success += 1;
+        self.tries_since_success += 1;
         let pause = if starts_round && rounds > 0 {
             // The cap on the exponent only keeps the shift from overflowing.
             PAUSE_MIN.saturating_mul(1 << (rounds - 1).min(10)).min(PAUSE_MAX)
@@ -192,12 +192,12 @@ impl Route {
     /// Returns the timeout for a dial to the server that [`Route::next_server`] returned last, for
     /// a session with this lease.
     pub fn dial_timeout(&self, lease: Duration) -> Duration {
-        dial_timeout(lease, self.endpoints.len(), self.silences, Duration::ZERO)
+        dial_timeout(lease, self.endpoints.len(), self.dial_timeouts, Duration::ZERO)
     }
 
     /// Records that a dial timed out. If the client moves on from the server, it also calls [`Route::on_failure`].
     pub fn on_silence(&mut self) {
-        self.silences += 1;
+        self.dial_timeouts += 1;
     }
 
     /// Records that a server could not be reached, or answered but is not the primary.
@@ -219,8 +219,8 @@ impl Route {
 
     /// Records that a primary served a request.
     pub fn on_success(&mut self) {
-        self.since_success = 0;
-        self.silences = 0;
+        self.tries_since_success = 0;
+        self.dial_timeouts = 0;
         self.hints_followed = 0;
         self.failures = Failures::default();
     }

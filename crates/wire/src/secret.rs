@@ -55,7 +55,7 @@ fn has_file_extension(word: &str) -> bool {
 }
 
 /// Returns the text, or [`HIDDEN`].
-pub fn shown(text: &str) -> &str {
+pub fn redacted(text: &str) -> &str {
     if can_be_secret(text) { HIDDEN } else { text }
 }
 

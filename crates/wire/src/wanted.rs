@@ -80,7 +80,7 @@ impl Connection {
     /// Declines a caller after [`Connection::peek_wanted`]. A TLS alert has no room for the reason.
     pub async fn decline(mut self, has_tls: bool, reason: &str) {
         if !has_tls {
-            return self.refuse_unread(reason).await;
+            return self.reject_unread(reason).await;
         }
         if self.write_all(&DECLINING_ALERT).await.is_ok() {
             handshake::linger(self).await;

@@ -9,7 +9,7 @@ use wire::{Tls, readable};
 
 use crate::api::members::dial_member;
 use crate::error::QueryError;
-use crate::shell::connection::dial::{broke, context};
+use crate::shell::connection::dial::{context, describe_rpc_error};
 
 /// How long to wait for the member to collect its state. It does so in small parts, serving clients in between.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(300);
@@ -74,7 +74,7 @@ async fn answer_within<T>(
 ) -> Result<T, BackupFailure> {
     match tokio::time::timeout(limit, call).await {
         Ok(Ok(answer)) => answer.map_err(BackupFailure::from),
-        Ok(Err(error)) => Err(failed(endpoint, &broke(error))),
+        Ok(Err(error)) => Err(failed(endpoint, &describe_rpc_error(error))),
         Err(_) => Err(failed(endpoint, &format!("no answer within {}", readable(limit)))),
     }
 }

@@ -22,7 +22,7 @@ impl LockClient {
     /// See [`ClaimError`].
     pub async fn claim(&self, ticket: &Ticket) -> Result<LockGuard, ClaimError> {
         let claim = transfer::claim(&self.parts().locks, ticket, self.cache_mode);
-        self.shared().confine(AcquireError::SessionLost.into(), claim).await
+        self.shared().run_unless_forked(AcquireError::SessionLost.into(), claim).await
     }
 
     /// Like [`LockClient::claim`], but waits at most `timeout`.
@@ -32,7 +32,7 @@ impl LockClient {
     pub async fn claim_timeout(&self, ticket: &Ticket, timeout: Duration) -> Result<LockGuard, ClaimError> {
         let shared = self.shared();
         let claim = timed(shared, timeout, self.claim(ticket), || timeout_reason(shared, false));
-        shared.confine(AcquireError::SessionLost, claim).await?
+        shared.run_unless_forked(AcquireError::SessionLost, claim).await?
     }
 
     /// Tries to claim the lock immediately, and retries as often as a waiting session renews, because the transfer may

@@ -13,7 +13,7 @@ use crate::core::cache::acquisitions::CacheMode;
 use crate::error::{AcquireError, CloseError};
 use crate::shell::background::Background;
 use crate::shell::clerk::Link;
-use crate::shell::locks::acquire::{Acquire, Wanted};
+use crate::shell::locks::acquire::{Acquire, TableEntryGuard};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::parts::SessionParts;
@@ -57,7 +57,7 @@ struct ClientHandle {
     /// Keeps the timers of waiting callers valid.
     runtime: Arc<Background>,
     /// Closes when the clerk has let go of the session.
-    served: watch::Receiver<()>,
+    clerk_done: watch::Receiver<()>,
 }
 
 impl Drop for ClientHandle {
@@ -66,7 +66,7 @@ impl Drop for ClientHandle {
         if shared.lease.origin.is_forked() {
             std::mem::forget((Arc::clone(&self.parts), Arc::clone(&self.link), Arc::clone(&self.runtime)));
             // Dropping the last receiver would lock a mutex.
-            std::mem::forget(self.served.clone());
+            std::mem::forget(self.clerk_done.clone());
         } else if !shared.is_over() {
             shared.lease.set_orphaned();
             locks.context.drop_wait.begin();
@@ -90,7 +90,10 @@ impl LockClient {
         link: Arc<Link>,
         served: watch::Receiver<()>,
     ) -> Self {
-        LockClient { handle: Arc::new(ClientHandle { parts, link, runtime, served }), cache_mode: CacheMode::Explicit }
+        LockClient {
+            handle: Arc::new(ClientHandle { parts, link, runtime, clerk_done: served }),
+            cache_mode: CacheMode::Explicit,
+        }
     }
 
     /// Returns a clone whose acquire calls and lock handles use this cache mode. The default is
@@ -131,8 +134,8 @@ impl LockClient {
         Ok(self.parts().locks.table.local(name)?)
     }
 
-    pub(crate) fn wanted(&self, name: &str) -> Result<Wanted<'_>, AcquireError> {
-        Ok(Wanted::new(&self.parts().locks, self.local(name)?))
+    pub(crate) fn wanted(&self, name: &str) -> Result<TableEntryGuard<'_>, AcquireError> {
+        Ok(TableEntryGuard::new(&self.parts().locks, self.local(name)?))
     }
 
     #[inline]
@@ -222,11 +225,11 @@ impl LockClient {
             let result = ending.await;
             if self.shared().is_over() {
                 // Nothing is ever sent on the channel, so this returns when it closes.
-                self.handle.served.clone().changed().await.ok();
+                self.handle.clerk_done.clone().changed().await.ok();
             }
             result
         };
-        self.shared().confine(CloseError::SessionLost, ended).await
+        self.shared().run_unless_forked(CloseError::SessionLost, ended).await
     }
 
     /// Abandons the session as a crash would: nothing is flushed, and the locks are freed when the lease

@@ -273,7 +273,7 @@ impl Builder {
             }
         };
         let forked = ConnectError::Thread(std::io::Error::other(crate::error::FORKED));
-        link.origin.confine(forked, connect).await
+        link.origin.run_unless_forked(forked, connect).await
     }
 
     /// Finds the primary without opening a session, so it works even if the cluster is full. Only the endpoints,
@@ -380,10 +380,17 @@ impl LockClient {
         let shared = self.shared();
         let mut in_force_for = Duration::ZERO;
         let lease = shared.lease_length();
-        while shared.lease.left() < lease / 5 * 3 && in_force_for < lease && !shared.is_over() && !self.is_inherited() {
+        while shared.lease.time_left() < lease / 5 * 3
+            && in_force_for < lease
+            && !shared.is_over()
+            && !self.is_inherited()
+        {
             shared.sleep(FRESH_LEASE_POLL_INTERVAL).await;
-            in_force_for =
-                if shared.lease.left().is_zero() { Duration::ZERO } else { in_force_for + FRESH_LEASE_POLL_INTERVAL };
+            in_force_for = if shared.lease.time_left().is_zero() {
+                Duration::ZERO
+            } else {
+                in_force_for + FRESH_LEASE_POLL_INTERVAL
+            };
         }
     }
 }

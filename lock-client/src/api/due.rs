@@ -65,7 +65,7 @@ impl LockClient {
         // If the period is already done, no job runs, so another caller must not take the guard for an active run.
         let unused = Unused::new(wanted.local());
         let caller = Caller { client: self, lock: self.request(wanted.local(), Mode::Exclusive), name, request, wait };
-        self.shared().confine(AcquireError::SessionLost, caller.acquire_or_skip(unused)).await
+        self.shared().run_unless_forked(AcquireError::SessionLost, caller.acquire_or_skip(unused)).await
     }
 }
 

@@ -12,7 +12,7 @@ use wire::{DialError, Endpoint, EndpointError, Tls, readable};
 use crate::api::operator::Operator;
 use crate::error::{ConnectionFault, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
-use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, broke, context, dial_service};
+use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT, context, describe_rpc_error, dial_service};
 use crate::shell::connection::line::Service;
 
 /// Timeout for a membership change, which needs several consecutive flushes on disks that may be slow.
@@ -180,7 +180,7 @@ pub(super) async fn answer_of<R>(
     let refused = |why: String| QueryError::Refused(format!("{}: {why}", endpoint.trim()));
     match tokio::time::timeout(QUERY_TIMEOUT, call).await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => Err(refused(broke(error))),
+        Ok(Err(error)) => Err(refused(describe_rpc_error(error))),
         Err(_) => Err(refused(format!("no answer within {}", readable(QUERY_TIMEOUT)))),
     }
 }

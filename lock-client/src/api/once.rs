@@ -210,7 +210,7 @@ impl Run {
             // finished.
             let left = self.guard.time_left();
             let limit = left - lease_margin(shared.lease_length()).min(left / 2);
-            drop(shared.confine((), async { shared.within(limit, report).await.ok_or(()) }).await);
+            drop(shared.run_unless_forked((), async { shared.within(limit, report).await.ok_or(()) }).await);
         }
         Ok(())
     }
@@ -329,7 +329,7 @@ impl LockGuard {
 
 /// Builds a request that has a new number and stores nothing.
 fn check_only_request(shared: &Shared, name: LockName, token: FencingToken, period: Period) -> SetMark {
-    let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
+    let number = shared.calls.next_value_number.fetch_add(1, Ordering::Relaxed);
     SetMark { session: shared.session_id(), name, token, number, period, started_ms: 0, only_check: true }
 }
 

@@ -62,7 +62,7 @@ impl Releasing {
     #[inline]
     pub fn wait(self) {
         if let Some(unwritten) = self.0.filter(|unwritten| !unwritten.is_done()) {
-            block_until(Some(unwritten.deadline), unwritten.done());
+            block_until(Some(unwritten.deadline), unwritten.until_done());
             unwritten.after_wait();
         }
     }
@@ -72,7 +72,10 @@ impl Releasing {
         if let Some(unwritten) = self.0.filter(|unwritten| !unwritten.is_done()) {
             let shared = &unwritten.shared;
             let left = unwritten.deadline.saturating_duration_since(Instant::now());
-            shared.confine((), async { shared.within(left, unwritten.done()).await.ok_or(()) }).await.ok();
+            shared
+                .run_unless_forked((), async { shared.within(left, unwritten.until_done()).await.ok_or(()) })
+                .await
+                .ok();
             unwritten.after_wait();
         }
     }
@@ -88,12 +91,12 @@ impl Unwritten {
             || Instant::now() >= self.deadline
     }
 
-    async fn done(&self) {
+    async fn until_done(&self) {
         tokio::select! {
             biased;
             () = until(&self.shared.written, || self.is_done()) => {}
-            () = self.shared.calls.disconnected() => {}
-            () = self.shared.ended() => {}
+            () = self.shared.calls.until_disconnected() => {}
+            () = self.shared.until_ended() => {}
         }
     }
 

@@ -13,7 +13,7 @@ use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::calls::QUERY_TIMEOUT;
 use crate::shell::connection::cluster::ClusterIdentity;
 use crate::shell::locks::acquire::{timed, timeout_reason};
-use crate::shell::permits::held::{Asked, HeldPermit, acquire_permit};
+use crate::shell::permits::held::{HeldPermit, LatestRequest, acquire_permit};
 use crate::shell::validity::{GuardState, Loss};
 
 /// Why a permit was not acquired.
@@ -114,7 +114,10 @@ impl Semaphore {
     /// # Errors
     /// See [`PermitError`].
     pub async fn acquire(&self) -> Result<Permit, PermitError> {
-        self.client.shared().confine(AcquireError::SessionLost.into(), self.wait(&Asked::default())).await
+        self.client
+            .shared()
+            .run_unless_forked(AcquireError::SessionLost.into(), self.wait(&LatestRequest::default()))
+            .await
     }
 
     /// Acquires a permit if there is room and no other request is waiting, or returns `None`.
@@ -127,10 +130,10 @@ impl Semaphore {
         let tried = async {
             let waited = shared.timeout(QUERY_TIMEOUT);
             let reason = "no primary reported whether one is free";
-            let answer = shared.within(waited, self.request_permit(false, &Asked::default())).await;
+            let answer = shared.within(waited, self.request_permit(false, &LatestRequest::default())).await;
             answer.unwrap_or(Err(AcquireError::Timeout { waited, reason }.into()))
         };
-        shared.confine(AcquireError::SessionLost.into(), tried).await
+        shared.run_unless_forked(AcquireError::SessionLost.into(), tried).await
     }
 
     /// Acquires a permit, waiting at most `timeout`.
@@ -139,19 +142,19 @@ impl Semaphore {
     /// See [`PermitError`].
     pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Permit, PermitError> {
         let shared = self.client.shared();
-        let asked = Asked::default();
+        let asked = LatestRequest::default();
         let reason = || timeout_reason(shared, asked.is_queued(&self.client.parts().permits));
         let limited = async { timed(shared, timeout, self.wait(&asked), reason).await? };
-        shared.confine(AcquireError::SessionLost.into(), limited).await
+        shared.run_unless_forked(AcquireError::SessionLost.into(), limited).await
     }
 
-    async fn wait(&self, asked: &Asked) -> Result<Permit, PermitError> {
+    async fn wait(&self, asked: &LatestRequest) -> Result<Permit, PermitError> {
         let problem = "the cluster neither granted nor queued the request; this is a bug, so please report it";
         let refused = || PermitError::Unsupported(problem.into());
         self.request_permit(true, asked).await?.ok_or_else(refused)
     }
 
-    async fn request_permit(&self, wait: bool, asked: &Asked) -> Result<Option<Permit>, PermitError> {
+    async fn request_permit(&self, wait: bool, asked: &LatestRequest) -> Result<Option<Permit>, PermitError> {
         let permits = &self.client.parts().permits;
         let held = acquire_permit(permits, &self.name, self.size, wait, asked).await?;
         Ok(held.map(|held| Permit { held, semaphore: self.clone() }))
@@ -266,7 +269,7 @@ impl Permit {
                 None => Err(QueryError::NoPrimary { waited, last: None }),
             }
         };
-        shared.confine(QueryError::Closed, confirmed).await
+        shared.run_unless_forked(QueryError::Closed, confirmed).await
     }
 }
 

@@ -7,7 +7,7 @@ use lock_protocol::{LockName, LockSet, Mode};
 
 use crate::api::client::LockClient;
 use crate::error::AcquireError;
-use crate::shell::locks::acquire::Wanted;
+use crate::shell::locks::acquire::TableEntryGuard;
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::SetLocks;
 use crate::shell::locks::sets;
@@ -46,14 +46,14 @@ impl LockClient {
     ) -> Result<Vec<LockGuard>, AcquireError> {
         let (_wanted, locals) = self.locals(locks)?;
         let acquire = sets::acquire_all(&self.parts().locks, locals, self.cache_mode);
-        self.shared().confine(AcquireError::SessionLost, acquire).await
+        self.shared().run_unless_forked(AcquireError::SessionLost, acquire).await
     }
 
     /// The first part of the result must be dropped after the second.
     pub(crate) fn locals<N: AsRef<str>>(
         &self,
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
-    ) -> Result<(Vec<Wanted<'_>>, SetLocks), AcquireError> {
+    ) -> Result<(Vec<TableEntryGuard<'_>>, SetLocks), AcquireError> {
         let named = locks.into_iter().map(|lock| {
             let (name, mode) = lock.borrow();
             Ok((LockName::new(name)?, *mode))

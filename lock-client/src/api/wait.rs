@@ -80,7 +80,7 @@ impl LockClient {
         let locks = &self.parts().locks;
         let acquire = || sets::acquire_all(locks, Arc::clone(&locals), self.cache_mode);
         match wait {
-            Wait::Unlimited => shared.confine(AcquireError::SessionLost, acquire()).await,
+            Wait::Unlimited => shared.run_unless_forked(AcquireError::SessionLost, acquire()).await,
             Wait::AtMost(timeout) => with_timeout(shared, &locals, timeout, acquire()).await,
             Wait::Try => sets::attempt_all(locks, &locals, self.cache_mode).await?.ok_or(TRY_FAILED_IN_USE),
         }

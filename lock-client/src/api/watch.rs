@@ -105,7 +105,7 @@ async fn next_event<W: Asks>(
     };
     match &operator.0 {
         // In a forked child, calls on an inherited session fail immediately (L29).
-        Via::Session(client) => client.shared().confine(QueryError::Closed, next).await,
+        Via::Session(client) => client.shared().run_unless_forked(QueryError::Closed, next).await,
         Via::Sessionless(_) => next.await,
     }
 }
@@ -118,7 +118,7 @@ async fn wait_for_outage_state(wanted: bool, operator: &Operator) {
     match &operator.0 {
         Via::Session(client) => {
             let shared = client.shared();
-            shared.lease.until(|| (shared.lease.left().is_zero() && !shared.is_over()) == wanted).await;
+            shared.lease.until(|| (shared.lease.time_left().is_zero() && !shared.is_over()) == wanted).await;
         }
         Via::Sessionless(connection) if wanted => connection.until_silent().await,
         Via::Sessionless(connection) => connection.until_served().await,

@@ -39,7 +39,7 @@ pub struct Addresses {
     pub(crate) view: u64,
     pub(crate) members: Vec<Member>,
     /// How long the last successful dial took.
-    pub(crate) last_dial: Duration,
+    pub(crate) last_dial_duration: Duration,
 }
 
 impl Addresses {
@@ -48,7 +48,7 @@ impl Addresses {
         if configured.is_empty() {
             return None;
         }
-        Some(Addresses { configured, view: 0, members: Vec::new(), last_dial: Duration::ZERO })
+        Some(Addresses { configured, view: 0, members: Vec::new(), last_dial_duration: Duration::ZERO })
     }
 
     /// Replaces the last view with the one that the primary has reported.
@@ -73,7 +73,7 @@ impl Addresses {
     }
 
     /// All addresses, in the order to dial them if this member fails. The member's own address comes last.
-    pub(crate) fn after(&self, left: &Peer) -> Vec<Endpoint> {
+    pub(crate) fn failover_order(&self, left: &Peer) -> Vec<Endpoint> {
         let mut all = self.all();
         if let Some(index) = all.iter().position(|endpoint| *endpoint == left.endpoint) {
             all.rotate_left(index + 1);
@@ -101,13 +101,13 @@ impl Addresses {
     }
 
     /// The address that the other members use for this one.
-    pub(crate) fn of(&self, id: u64) -> Option<&Endpoint> {
+    pub(crate) fn address_of(&self, id: u64) -> Option<&Endpoint> {
         self.member(id)?.address.as_ref()
     }
 
     /// Whether the client dialled this member's own address, rather than a load balancer, tunnel or alias.
     pub(crate) fn is_direct(&self, peer: &Peer) -> bool {
-        self.of(peer.member) == Some(&peer.endpoint)
+        self.address_of(peer.member) == Some(&peer.endpoint)
     }
 
     /// Whether a primary has reported this address.
@@ -122,7 +122,7 @@ impl Addresses {
 
     /// Whether the client knows an address that does not belong to this member.
     pub(crate) fn has_other_than(&self, peer: &Peer) -> bool {
-        let own = self.of(peer.member);
+        let own = self.address_of(peer.member);
         self.configured.iter().chain(self.reported()).any(|other| *other != peer.endpoint && Some(other) != own)
     }
 

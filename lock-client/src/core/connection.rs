@@ -93,32 +93,32 @@ pub(crate) struct Connection {
     blocked: [VecDeque<SessionId>; 2],
     last_turn: Priority,
     /// Keep-alives that have not been sent yet. A session adds at most eight before it leaves the server.
-    unsent: VecDeque<KeepAlive>,
+    unsent_keep_alives: VecDeque<KeepAlive>,
     /// The boot time at which each unanswered keep-alive message was sent, in ns.
     renewals: VecDeque<u64>,
     /// How long until the answer to such a message is due. A slow answer also raises this for messages already in
     /// flight.
-    pub(crate) renewal_due: Duration,
+    pub(crate) renewal_due_delay: Duration,
     /// Whether to ask the server for the member list. Every new connection does, because a reconnect can mean that
     /// members are being replaced.
     pub(crate) needs_view: bool,
     /// The boot times at which the unanswered member list request was sent and its answer is due, in ns.
     members_ns: Option<(u64, u64)>,
     /// Sessions that are waiting for a lock or caching one.
-    alert: BTreeSet<SessionId>,
+    alert_sessions: BTreeSet<SessionId>,
     /// How long they can go without an answer before they need a probe. `None` while the client knows no other member
     /// to ask.
     pub(crate) probe_interval: Option<Duration>,
     /// The boot time of the last answer, in ns.
-    answered_ns: u64,
+    last_answer_ns: u64,
     /// The boot time at which anything last arrived, including notices, in ns.
-    pub(crate) heard_ns: u64,
+    pub(crate) last_received_ns: u64,
     pub(crate) silence_timeout: Duration,
     /// The boot time at which the connection was opened, in ns.
     pub(crate) opened_ns: u64,
     pub(crate) origin: Origin,
     pub(crate) is_shared: bool,
-    lateness: ResponseTimes,
+    response_times: ResponseTimes,
 }
 
 impl Connection {
@@ -138,19 +138,19 @@ impl Connection {
             calls: BTreeMap::new(),
             blocked: Default::default(),
             last_turn: Priority::Normal,
-            unsent: VecDeque::new(),
+            unsent_keep_alives: VecDeque::new(),
             renewals: VecDeque::new(),
-            renewal_due: SILENCE_MAX,
+            renewal_due_delay: SILENCE_MAX,
             needs_view: true,
             members_ns: None,
-            alert: BTreeSet::new(),
+            alert_sessions: BTreeSet::new(),
             probe_interval: None,
-            answered_ns: now_ns,
-            heard_ns: now_ns,
+            last_answer_ns: now_ns,
+            last_received_ns: now_ns,
             silence_timeout: SILENCE_MAX,
             opened_ns: now_ns,
             origin,
-            lateness,
+            response_times: lateness,
         }
     }
 
@@ -227,9 +227,9 @@ impl Connection {
     }
 
     pub(crate) fn on_answered(&mut self, session: SessionId, call: CallKey, now_ns: u64) {
-        self.answered_ns = now_ns;
+        self.last_answer_ns = now_ns;
         if let (Some(sent_ns), CallKey::Submission(_)) = (self.calls.remove(&(session, call)), call) {
-            self.lateness.on_answered(now_ns.saturating_sub(sent_ns));
+            self.response_times.on_answered(now_ns.saturating_sub(sent_ns));
         }
     }
 
@@ -257,23 +257,23 @@ impl Connection {
     }
 
     /// Queues a keep-alive.
-    pub(crate) fn renew(&mut self, keep_alive: KeepAlive) {
-        self.unsent.push_back(keep_alive);
+    pub(crate) fn queue_keep_alive(&mut self, keep_alive: KeepAlive) {
+        self.unsent_keep_alives.push_back(keep_alive);
     }
 
     /// The keep-alives to send now.
     pub(crate) fn next_renewal(&mut self, now_ns: u64) -> Option<Vec<KeepAlive>> {
-        if self.unsent.is_empty() || self.renewals.len() >= RENEWALS_MAX {
+        if self.unsent_keep_alives.is_empty() || self.renewals.len() >= RENEWALS_MAX {
             return None;
         }
-        let count = self.unsent.len().min(SESSIONS_IN_CALL_MAX);
+        let count = self.unsent_keep_alives.len().min(SESSIONS_IN_CALL_MAX);
         self.renewals.push_back(now_ns);
-        Some(self.unsent.drain(..count).collect())
+        Some(self.unsent_keep_alives.drain(..count).collect())
     }
 
     /// Records that a keep-alive message was answered. The server answers them in order.
     pub(crate) fn on_renewed(&mut self, now_ns: u64) {
-        self.answered_ns = now_ns;
+        self.last_answer_ns = now_ns;
         self.renewals.pop_front();
     }
 
@@ -290,9 +290,9 @@ impl Connection {
     /// Sets whether this session is waiting for a lock or caching one.
     pub(crate) fn set_alert(&mut self, session: SessionId, is_alert: bool) {
         if is_alert {
-            self.alert.insert(session);
+            self.alert_sessions.insert(session);
         } else {
-            self.alert.remove(&session);
+            self.alert_sessions.remove(&session);
         }
     }
 
@@ -314,10 +314,10 @@ impl Connection {
         if self.needs_view {
             return Some(0);
         }
-        if self.alert.is_empty() {
+        if self.alert_sessions.is_empty() {
             return None;
         }
-        Some(after(self.answered_ns, self.probe_interval?))
+        Some(after(self.last_answer_ns, self.probe_interval?))
     }
 
     /// Whether to ask the server for the member list now.
@@ -332,9 +332,9 @@ impl Connection {
     /// Records that the server has answered the member list request.
     pub(crate) fn on_members(&mut self, now_ns: u64) {
         let Some((sent_ns, _)) = self.members_ns.take() else { return };
-        self.answered_ns = now_ns;
+        self.last_answer_ns = now_ns;
         self.needs_view = false;
-        self.lateness.on_status(now_ns.saturating_sub(sent_ns));
+        self.response_times.on_status(now_ns.saturating_sub(sent_ns));
     }
 
     /// The next boot time at which the connection has something to send, in ns. It may be in the past.
@@ -362,7 +362,7 @@ impl Connection {
 
     /// The boot time since which the client has been waiting for an answer without receiving anything, in ns.
     fn awaited_since_ns(&self) -> Option<u64> {
-        Some(self.oldest_call_ns()?.max(self.heard_ns))
+        Some(self.oldest_call_ns()?.max(self.last_received_ns))
     }
 
     /// The boot time at which the oldest unanswered call was sent, in ns.
@@ -381,10 +381,10 @@ impl Connection {
             Some(attaching) if !self.is_primary => Some(attaching.sent_ns),
             _ => None,
         };
-        let renewal_ns = self.renewals.front().map(|sent_ns| after(*sent_ns, self.renewal_due));
+        let renewal_ns = self.renewals.front().map(|sent_ns| after(*sent_ns, self.renewal_due_delay));
         let status_ns = self.members_ns.map(|(_, due_ns)| due_ns);
         let others = [attach_ns, renewal_ns, status_ns].into_iter().flatten();
         let due_ns = self.calls.values().copied().chain(others).min()?;
-        Some(self.lateness.late_ns(due_ns, pace))
+        Some(self.response_times.late_ns(due_ns, pace))
     }
 }

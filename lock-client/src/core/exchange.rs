@@ -73,8 +73,8 @@ pub(crate) struct Exchange {
     submissions: BTreeMap<BatchId, Vec<Request>>,
     pub(crate) wait_check: WaitCheck,
     /// Boot times, in ns.
-    sweep_ns: u64,
-    swept_ns: u64,
+    sweep_due_ns: u64,
+    last_sweep_ns: u64,
     /// The boot time before which no submission is sent, in ns.
     hold_until_ns: u64,
     /// The boot time at which the session is attached again unless a notice arrives, in ns.
@@ -97,8 +97,8 @@ impl Exchange {
             session,
             submissions: BTreeMap::new(),
             wait_check,
-            sweep_ns: next_turn_ns(connection, now_ns, locks.table().sweep_interval()),
-            swept_ns: now_ns,
+            sweep_due_ns: next_turn_ns(connection, now_ns, locks.table().sweep_interval()),
+            last_sweep_ns: now_ns,
             hold_until_ns: 0,
             attach_ns: None,
             close_ns: Some(now_ns),
@@ -133,7 +133,7 @@ impl Exchange {
             if session.unanswered() >= UNANSWERED_MAX {
                 return Err(Departure::failed("the member is not responding to lease renewals"));
             }
-            connection.renew(session.keep_alive(now, floor));
+            connection.queue_keep_alive(session.keep_alive(now, floor));
         }
         Ok(())
     }
@@ -142,8 +142,8 @@ impl Exchange {
     fn sweep_if_due(&mut self, locks: &impl SharedSession, now_ns: u64, connection: &Connection) {
         let is_due = now_ns >= self.next_sweep_ns(locks);
         if is_due {
-            self.swept_ns = now_ns;
-            self.sweep_ns = next_turn_ns(connection, now_ns, locks.table().sweep_interval());
+            self.last_sweep_ns = now_ns;
+            self.sweep_due_ns = next_turn_ns(connection, now_ns, locks.table().sweep_interval());
         }
         // Each call examines only some of the locks, because this thread also renews the lease.
         if is_due || locks.table().is_sweeping() {
@@ -349,9 +349,9 @@ impl Exchange {
 
     fn next_sweep_ns(&self, locks: &impl SharedSession) -> u64 {
         if locks.table().is_full() {
-            self.sweep_ns.min(self.swept_ns.saturating_add(nanoseconds(FULL_SWEEP_INTERVAL)))
+            self.sweep_due_ns.min(self.last_sweep_ns.saturating_add(nanoseconds(FULL_SWEEP_INTERVAL)))
         } else {
-            self.sweep_ns
+            self.sweep_due_ns
         }
     }
 }

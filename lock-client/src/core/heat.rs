@@ -25,7 +25,7 @@ pub(crate) struct Heat {
     recent: [HashTable<u64>; 2],
     /// This period's number, counted from boot.
     period: u64,
-    series: RepeatStreak,
+    streak: RepeatStreak,
     /// The boot time until which the client is hot, in ns.
     hot_until_ns: u64,
 }
@@ -68,7 +68,7 @@ impl Heat {
     }
 
     fn count(&mut self, now_ns: u64, waited_ns: u64) {
-        let series = &mut self.series;
+        let series = &mut self.streak;
         series.waited_ns = series.waited_ns.saturating_add(waited_ns);
         let length_ns = now_ns.saturating_sub(series.began_ns);
         if series.repeats == 0 || length_ns > PERIOD_NS.max(series.waited_ns.saturating_mul(2)) {

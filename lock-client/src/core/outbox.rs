@@ -63,7 +63,7 @@ pub struct Outbox {
     /// Unanswered requests that are not in any batch.
     unsent: BTreeSet<RequestNumber>,
     /// Unsent requests that were in a batch before. The server may have executed them.
-    doubtful: BTreeSet<RequestNumber>,
+    in_doubt: BTreeSet<RequestNumber>,
     /// Unanswered releases that were written to a socket.
     written: BTreeSet<RequestNumber>,
     /// A wait for a release to be written has timed out, and no batch has been answered since.
@@ -91,7 +91,7 @@ impl Outbox {
             next_batch: 1,
             unanswered: BTreeMap::new(),
             unsent: BTreeSet::new(),
-            doubtful: BTreeSet::new(),
+            in_doubt: BTreeSet::new(),
             written: BTreeSet::new(),
             is_stalled: false,
             batches: BTreeMap::new(),
@@ -130,10 +130,10 @@ impl Outbox {
 
     /// Removes a request that was never sent. Returns false if it has been sent. Its number is not reused.
     pub fn withdraw(&mut self, number: RequestNumber) -> bool {
-        let is_fresh = !self.doubtful.contains(&number) && self.unsent.remove(&number);
+        let is_fresh = !self.in_doubt.contains(&number) && self.unsent.remove(&number);
         if is_fresh {
             self.unanswered.remove(&number);
-            self.tickets.uses.remove(&number);
+            self.tickets.unanswered_requests.remove(&number);
         }
         is_fresh
     }
@@ -142,8 +142,8 @@ impl Outbox {
     /// the result is [`Transfer::Planned`].
     pub(crate) fn end_transfer(&mut self, grant: &GrantKey) -> Option<Transfer> {
         match self.tickets.transfers.remove(grant)? {
-            Transfer::Requested(number) if self.unsent.contains(&number) && !self.doubtful.contains(&number) => {
-                self.tickets.uses.remove(&number).map(Transfer::Planned)
+            Transfer::Requested(number) if self.unsent.contains(&number) && !self.in_doubt.contains(&number) => {
+                self.tickets.unanswered_requests.remove(&number).map(Transfer::Planned)
             }
             transfer => Some(transfer),
         }
@@ -151,12 +151,12 @@ impl Outbox {
 
     /// Whether there is a transfer or claim that is not in a batch yet.
     pub(super) fn has_unsent_ticket(&self) -> bool {
-        self.tickets.uses.keys().any(|number| self.unsent.contains(number))
+        self.tickets.unanswered_requests.keys().any(|number| self.unsent.contains(number))
     }
 
     /// Resends a queued acquire. The server does not execute it again, but reports its state.
     pub fn ask_again(&mut self, number: RequestNumber, name: LockName, mode: Mode) {
-        self.queued.repeat(number, Command::Acquire { name, mode });
+        self.queued.insert_and_resend(number, Command::Acquire { name, mode });
     }
 
     /// The floor: every request below it has been answered, and the server never executes it again.
@@ -196,7 +196,7 @@ impl Outbox {
         for Request { number, command } in &requests[repeats..] {
             debug_assert!((floor.0..floor.0 + REQUEST_WINDOW).contains(&number.0), "L20");
             self.unsent.remove(number);
-            self.doubtful.remove(number);
+            self.in_doubt.remove(number);
             self.gaps_from = self.gaps_from.max(number.0 + 1);
             for name in command.names() {
                 *self.names_in_flight.entry(name.clone()).or_default() += 1;
@@ -221,7 +221,8 @@ impl Outbox {
 
             // This batch could overtake the earlier request about the same lock.
             let is_in_flight = command.names().any(|name| self.names_in_flight.contains_key(name));
-            let may_overtake = matches!(command, Command::Acquire { .. }) && !self.tickets.uses.contains_key(number);
+            let may_overtake =
+                matches!(command, Command::Acquire { .. }) && !self.tickets.unanswered_requests.contains_key(number);
             if is_in_flight && !may_overtake {
                 continue;
             }
@@ -280,7 +281,7 @@ impl Outbox {
             if is_beyond_window && !has_ticket {
                 self.unanswered.insert(request.number, request.command);
                 self.unsent.insert(request.number);
-                self.doubtful.insert(request.number);
+                self.in_doubt.insert(request.number);
             } else {
                 final_requests.push(request);
                 final_outcomes.push(outcome);
@@ -295,7 +296,7 @@ impl Outbox {
             if let Some(command) = self.unanswered.get(&number) {
                 remove_from_in_flight(&mut self.names_in_flight, command);
                 self.unsent.insert(number);
-                self.doubtful.insert(number);
+                self.in_doubt.insert(number);
             }
         }
     }
@@ -437,7 +438,7 @@ mod tests {
         let mut sent = BTreeSet::new();
         for i in 0..20_000 {
             outbox.send(acquire(&format!("new-{i}")));
-            outbox.queued.repeat(RequestNumber(0), acquire(&format!("old-{i}")));
+            outbox.queued.insert_and_resend(RequestNumber(0), acquire(&format!("old-{i}")));
         }
         while !outbox.unsent.is_empty() {
             let floor = outbox.floor();

@@ -54,24 +54,24 @@ pub(crate) struct Pace {
     pub(crate) lot: f64,
     pub(crate) has_tls: bool,
     /// See [`lock_protocol::Load::spread_ms`]. It shrinks slowly, because a new primary has few connections at first.
-    announced: Duration,
+    announced_spread: Duration,
 }
 
 impl Default for Pace {
     /// Without a session, no lease is at risk, so even a client that wants a short lease has time for a slow link.
     fn default() -> Self {
-        Pace { lease: DEFAULT_LEASE, lot: 0.0, has_tls: false, announced: Duration::ZERO }
+        Pace { lease: DEFAULT_LEASE, lot: 0.0, has_tls: false, announced_spread: Duration::ZERO }
     }
 }
 
 impl Pace {
     /// Records the spread that a renewal announced.
     pub(crate) fn on_renewed(&mut self, spread: Duration) {
-        self.announced = spread.max(self.announced / 4 * 3);
+        self.announced_spread = spread.max(self.announced_spread / 4 * 3);
     }
 
     pub(crate) fn spread(&self) -> Duration {
-        self.announced.min(self.lease / SPREAD_LEASE_DIVISOR)
+        self.announced_spread.min(self.lease / SPREAD_LEASE_DIVISOR)
     }
 
     /// This client's share of the spread.
@@ -85,7 +85,7 @@ impl Pace {
             Origin::Open => (self.lease / 5).min(FIRST_UPKEEP_MAX),
             Origin::Reconnect => UPKEEP_AFTER_RECONNECT,
         };
-        least + self.announced.mul_f64(SPARE_DELAY_FACTOR * self.lot)
+        least + self.announced_spread.mul_f64(SPARE_DELAY_FACTOR * self.lot)
     }
 
     /// All clients of a hung member notice it at the same time, so each waits for a different delay.
@@ -133,7 +133,7 @@ impl Pace {
         // The protocol does not carry the number of connections. The primary divides it by this rate to get the spread
         // in ms, so multiplying recovers it. For example, 6,000 connections give a spread of 1 s and a result of 6 s.
         let connections_per_ms = if self.has_tls { TLS_CONNECTIONS_PER_MS } else { CONNECTIONS_PER_MS };
-        let one_ms_per_connection = self.announced * connections_per_ms;
+        let one_ms_per_connection = self.announced_spread * connections_per_ms;
         one_ms_per_connection.max(PROBE_INTERVAL_MIN)
     }
 

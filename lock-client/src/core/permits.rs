@@ -18,7 +18,7 @@ use crate::core::outbox::Outbox;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PermitState {
     /// The acquire has not been answered.
-    Asked,
+    Requested,
     Queued,
     Granted {
         token: FencingToken,
@@ -29,7 +29,7 @@ pub(crate) enum PermitState {
     /// It would have to wait, and its user does not want to.
     Full,
     /// The server rejected it because of this limit.
-    Limited(String),
+    LimitReached(String),
     /// The access rules deny it, for this reason.
     Denied(String),
 }
@@ -40,7 +40,7 @@ struct PermitRecord<W> {
     state: PermitState,
     waker: Option<W>,
     /// The boot time until which the user may rely on the permit, in ns.
-    guaranteed_ns: u64,
+    guaranteed_until_ns: u64,
 }
 
 /// An unanswered release: the semaphore, and the number of the first request sent for the release.
@@ -49,7 +49,7 @@ pub(crate) type Release = (LockName, RequestNumber);
 /// A session's permits. `W` wakes a waiting user.
 #[derive(Debug)]
 pub(crate) struct Permits<W> {
-    wanted: BTreeMap<RequestNumber, PermitRecord<W>>,
+    records: BTreeMap<RequestNumber, PermitRecord<W>>,
     /// Keyed by acquire number.
     releases: BTreeMap<RequestNumber, Release>,
     releases_by_name: BTreeSet<Release>,
@@ -57,7 +57,7 @@ pub(crate) struct Permits<W> {
 
 impl<W> Default for Permits<W> {
     fn default() -> Self {
-        Permits { wanted: BTreeMap::new(), releases: BTreeMap::new(), releases_by_name: BTreeSet::new() }
+        Permits { records: BTreeMap::new(), releases: BTreeMap::new(), releases_by_name: BTreeSet::new() }
     }
 }
 
@@ -71,14 +71,15 @@ impl<W> Permits<W> {
         outbox: &mut Outbox,
     ) -> RequestNumber {
         let acquire = outbox.send(Command::AcquirePermit { name: name.clone(), size, wait });
-        let wanted = PermitRecord { name: name.clone(), state: PermitState::Asked, waker: None, guaranteed_ns: 0 };
-        self.wanted.insert(acquire, wanted);
+        let wanted =
+            PermitRecord { name: name.clone(), state: PermitState::Requested, waker: None, guaranteed_until_ns: 0 };
+        self.records.insert(acquire, wanted);
         acquire
     }
 
     /// Called when the user has dropped the permit or stopped waiting. Returns the release, if one is needed.
     pub(crate) fn end(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Release> {
-        let PermitRecord { name, state, .. } = self.wanted.remove(&acquire)?;
+        let PermitRecord { name, state, .. } = self.records.remove(&acquire)?;
         outbox.queued.remove(acquire, &name);
         if state == PermitState::Full || outbox.withdraw(acquire) {
             return None;
@@ -91,19 +92,19 @@ impl<W> Permits<W> {
     }
 
     pub(crate) fn state(&self, acquire: RequestNumber) -> Option<&PermitState> {
-        self.wanted.get(&acquire).map(|wanted| &wanted.state)
+        self.records.get(&acquire).map(|wanted| &wanted.state)
     }
 
     /// Stores the waker to be returned when the permit next changes.
     pub(crate) fn wait(&mut self, acquire: RequestNumber, waker: W) {
-        if let Some(wanted) = self.wanted.get_mut(&acquire) {
+        if let Some(wanted) = self.records.get_mut(&acquire) {
             wanted.waker = Some(waker);
         }
     }
 
     /// Takes the wakers of all waiting users.
     pub(crate) fn wake_all(&mut self) -> Vec<W> {
-        self.wanted.values_mut().filter_map(|wanted| wanted.waker.take()).collect()
+        self.records.values_mut().filter_map(|wanted| wanted.waker.take()).collect()
     }
 
     /// Handles the answer to a request, or to a queued acquire that was resent.
@@ -118,7 +119,7 @@ impl<W> Permits<W> {
             Outcome::Queued => PermitState::Queued,
             Outcome::PermitGranted { token, slot } => PermitState::Granted { token, slot },
             Outcome::NoPermit => PermitState::Full,
-            Outcome::LimitReached { limit } => PermitState::Limited(limit),
+            Outcome::LimitReached { limit } => PermitState::LimitReached(limit),
             Outcome::Denied { reason } => PermitState::Denied(reason),
             // The server does not have the permit. Only an operator can have ended it.
             _ => PermitState::Forced,
@@ -132,8 +133,8 @@ impl<W> Permits<W> {
 
     /// Applies the server's report on an acquire. A late answer changes nothing.
     pub(crate) fn on_answer(&mut self, acquire: RequestNumber, state: PermitState, outbox: &mut Outbox) -> Option<W> {
-        let wanted = self.wanted.get_mut(&acquire)?;
-        if !matches!(wanted.state, PermitState::Asked | PermitState::Queued) {
+        let wanted = self.records.get_mut(&acquire)?;
+        if !matches!(wanted.state, PermitState::Requested | PermitState::Queued) {
             return None;
         }
         if state != PermitState::Queued {
@@ -146,7 +147,7 @@ impl<W> Permits<W> {
     /// Handles a permit that an operator has forcibly released. Returns `None` if the client already knew or has
     /// released the permit, and otherwise its user's waker, if the user is waiting.
     pub(crate) fn on_forced(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Option<W>> {
-        let wanted = self.wanted.get_mut(&acquire)?;
+        let wanted = self.records.get_mut(&acquire)?;
         outbox.queued.remove(acquire, &wanted.name);
         let before = std::mem::replace(&mut wanted.state, PermitState::Forced);
         (before != PermitState::Forced).then(|| wanted.waker.take())
@@ -154,25 +155,25 @@ impl<W> Permits<W> {
 
     /// Guarantees that the client keeps the session until the boot time `until_ns`.
     pub(crate) fn guarantee(&mut self, acquire: RequestNumber, until_ns: u64) {
-        if let Some(wanted) = self.wanted.get_mut(&acquire) {
-            wanted.guaranteed_ns = wanted.guaranteed_ns.max(until_ns);
+        if let Some(wanted) = self.records.get_mut(&acquire) {
+            wanted.guaranteed_until_ns = wanted.guaranteed_until_ns.max(until_ns);
         }
     }
 
     /// The first permit from this number on whose guarantee lasts beyond `now_ns`, and when that guarantee expires.
     pub(crate) fn next_guarantee(&self, from: RequestNumber, now_ns: u64) -> Option<(RequestNumber, u64)> {
-        let mut guarantees = self.wanted.range(from..).map(|(&acquire, wanted)| (acquire, wanted.guaranteed_ns));
+        let mut guarantees = self.records.range(from..).map(|(&acquire, wanted)| (acquire, wanted.guaranteed_until_ns));
         guarantees.find(|(_, until_ns)| *until_ns > now_ns)
     }
 
     /// Whether any user holds a permit, valid or not.
     pub(crate) fn has_users(&self) -> bool {
-        self.wanted.values().any(|wanted| matches!(wanted.state, PermitState::Granted { .. } | PermitState::Forced))
+        self.records.values().any(|wanted| matches!(wanted.state, PermitState::Granted { .. } | PermitState::Forced))
     }
 
     /// Whether any user holds a permit for this semaphore.
     pub(crate) fn is_granted(&self, name: &LockName) -> bool {
-        self.wanted.values().any(|wanted| wanted.name == *name && matches!(wanted.state, PermitState::Granted { .. }))
+        self.records.values().any(|wanted| wanted.name == *name && matches!(wanted.state, PermitState::Granted { .. }))
     }
 
     /// Whether any release is unanswered.
@@ -242,7 +243,7 @@ mod tests {
         script.end(acquire).expect("a release");
         assert_eq!(script.permits.on_answer(acquire, GRANTED, &mut script.outbox), None);
         assert_eq!(script.answer(&Outcome::Cancelled).0, [Command::ReleasePermit { name: name(), acquire }]);
-        assert!(script.permits.wanted.is_empty() && script.permits.releases.is_empty());
+        assert!(script.permits.records.is_empty() && script.permits.releases.is_empty());
     }
 
     #[test]

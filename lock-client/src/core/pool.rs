@@ -144,7 +144,7 @@ impl Pool {
     /// The dial timeout after this many dials have timed out.
     pub(crate) fn dial_timeout(&self, silences: usize) -> Duration {
         let servers = self.addresses.all().len();
-        let least = 2 * self.addresses.last_dial;
+        let least = 2 * self.addresses.last_dial_duration;
         wire::route::dial_timeout(self.pace.lease, servers, silences, least) + self.pace.spread()
     }
 
@@ -181,7 +181,7 @@ impl Pool {
     ) -> Option<Peer> {
         let Dial { endpoint, began_ns, timeout, .. } = self.take_dial(socket)?;
         // A late welcome measures the member's queue, not the network.
-        self.addresses.last_dial = Duration::from_nanos(now_ns.saturating_sub(began_ns)).min(timeout);
+        self.addresses.last_dial_duration = Duration::from_nanos(now_ns.saturating_sub(began_ns)).min(timeout);
         Some(Peer { endpoint, member, allows_spares })
     }
 

@@ -37,7 +37,7 @@ impl QueuedAcquires {
     }
 
     /// Like [`QueuedAcquires::insert`], but also resends the acquire.
-    pub(crate) fn repeat(&mut self, number: RequestNumber, acquire: Command) {
+    pub(crate) fn insert_and_resend(&mut self, number: RequestNumber, acquire: Command) {
         self.due.insert((number, acquire.name().clone()));
         self.insert(number, acquire);
     }

@@ -37,9 +37,9 @@ pub enum RecoveryEffect {
 struct Job {
     token: RecoveryToken,
     /// How the hook ended. This is reported until the server answers.
-    ended: Option<RecoveryStep>,
+    outcome: Option<RecoveryStep>,
     /// A report is unanswered.
-    is_asking: bool,
+    is_reporting: bool,
     /// The boot time at which the next report is due, in ns.
     due_ns: u64,
     /// The boot time at which the hook is stopped, in ns.
@@ -49,14 +49,14 @@ struct Job {
 impl Job {
     /// The boot time of the next report, in ns. `None` while a report is unanswered.
     fn next_report_ns(&self) -> Option<u64> {
-        if self.is_asking {
+        if self.is_reporting {
             return None;
         }
-        if self.ended.is_some() { Some(self.due_ns) } else { Some(self.due_ns.min(self.limit_ns)) }
+        if self.outcome.is_some() { Some(self.due_ns) } else { Some(self.due_ns.min(self.limit_ns)) }
     }
 
     fn finish(&mut self, step: RecoveryStep) {
-        self.ended = Some(step);
+        self.outcome = Some(step);
         self.due_ns = 0;
     }
 }
@@ -67,14 +67,14 @@ pub(crate) struct Recoveries {
     limit_ns: u64,
     jobs: BTreeMap<SessionId, Job>,
     /// The token of the latest finished recovery, by dead session.
-    ended: BTreeMap<SessionId, RecoveryToken>,
+    finished_tokens: BTreeMap<SessionId, RecoveryToken>,
     effects: Vec<RecoveryEffect>,
 }
 
 impl Recoveries {
     /// Starts with no recoveries. A hook may run for up to `limit_ns`.
     pub(crate) fn new(limit_ns: u64) -> Self {
-        Recoveries { limit_ns, jobs: BTreeMap::new(), ended: BTreeMap::new(), effects: Vec::new() }
+        Recoveries { limit_ns, jobs: BTreeMap::new(), finished_tokens: BTreeMap::new(), effects: Vec::new() }
     }
 
     /// The effects since the last call, in order.
@@ -86,7 +86,7 @@ impl Recoveries {
     pub(crate) fn on_notice(&mut self, now_ns: u64, dead: DeadSession) {
         let session = dead.session;
         let token = dead.token;
-        let newest = self.jobs.get(&session).map(|job| job.token).max(self.ended.get(&session).copied());
+        let newest = self.jobs.get(&session).map(|job| job.token).max(self.finished_tokens.get(&session).copied());
         if newest >= Some(token) {
             return;
         }
@@ -94,14 +94,14 @@ impl Recoveries {
         if self.jobs.len() < JOBS_MAX {
             let due_ns = now_ns.saturating_add(PROGRESS_INTERVAL_NS);
             let limit_ns = now_ns.saturating_add(self.limit_ns);
-            self.jobs.insert(session, Job { token, ended: None, is_asking: false, due_ns, limit_ns });
+            self.jobs.insert(session, Job { token, outcome: None, is_reporting: false, due_ns, limit_ns });
             self.effects.push(RecoveryEffect::Start(dead));
         }
     }
 
     /// Called when the application's hook has finished, having either recovered the dead session or failed.
     pub(crate) fn on_hook_ended(&mut self, dead: SessionId, token: RecoveryToken, is_recovered: bool) {
-        let job = self.jobs.get_mut(&dead).filter(|job| job.token == token && job.ended.is_none());
+        let job = self.jobs.get_mut(&dead).filter(|job| job.token == token && job.outcome.is_none());
         if let Some(job) = job {
             job.finish(if is_recovered { RecoveryStep::Recovered } else { RecoveryStep::Declined });
         }
@@ -111,24 +111,24 @@ impl Recoveries {
     pub(crate) fn report(&mut self, now_ns: u64, session: SessionId) -> Option<RecoveryReport> {
         // A hung hook must not keep the dead session's locks, so the client stops it and declines the recovery.
         for (&dead, job) in &mut self.jobs {
-            if job.ended.is_none() && now_ns >= job.limit_ns {
+            if job.outcome.is_none() && now_ns >= job.limit_ns {
                 job.finish(RecoveryStep::Declined);
                 self.effects.push(RecoveryEffect::Stop(dead, job.token));
             }
         }
 
         // Each recovery has at most one unanswered report. A running hook reports progress.
-        let (&dead, job) = self.jobs.iter_mut().find(|(_, job)| !job.is_asking && now_ns >= job.due_ns)?;
-        job.is_asking = true;
-        job.due_ns = now_ns.saturating_add(if job.ended.is_some() { RETRY_PAUSE_NS } else { PROGRESS_INTERVAL_NS });
-        let step = job.ended.unwrap_or(RecoveryStep::Progress);
+        let (&dead, job) = self.jobs.iter_mut().find(|(_, job)| !job.is_reporting && now_ns >= job.due_ns)?;
+        job.is_reporting = true;
+        job.due_ns = now_ns.saturating_add(if job.outcome.is_some() { RETRY_PAUSE_NS } else { PROGRESS_INTERVAL_NS });
+        let step = job.outcome.unwrap_or(RecoveryStep::Progress);
         Some(RecoveryReport { session, dead, token: job.token, step })
     }
 
     /// Handles the answer to a report, which is `None` if the server did not execute it.
     pub(crate) fn on_answer(&mut self, report: &RecoveryReport, answer: Option<RecoveryAnswer>) {
         let Some(job) = self.jobs.get_mut(&report.dead).filter(|job| job.token == report.token) else { return };
-        job.is_asking = false;
+        job.is_reporting = false;
         match answer {
             None => {}
             Some(RecoveryAnswer::Accepted) if report.step == RecoveryStep::Progress => {}
@@ -139,7 +139,7 @@ impl Recoveries {
     /// Called for a new connection. Reports sent on the old one may have been lost.
     pub(crate) fn on_connected(&mut self) {
         for job in self.jobs.values_mut() {
-            job.is_asking = false;
+            job.is_reporting = false;
             job.due_ns = 0;
         }
     }
@@ -158,12 +158,12 @@ impl Recoveries {
 
     fn stop(&mut self, dead: SessionId) {
         let Some(job) = self.jobs.remove(&dead) else { return };
-        if job.ended.is_none() {
+        if job.outcome.is_none() {
             self.effects.push(RecoveryEffect::Stop(dead, job.token));
         }
-        self.ended.insert(dead, job.token);
-        if self.ended.len() > ENDED_MAX {
-            self.ended.pop_first();
+        self.finished_tokens.insert(dead, job.token);
+        if self.finished_tokens.len() > ENDED_MAX {
+            self.finished_tokens.pop_first();
         }
     }
 }

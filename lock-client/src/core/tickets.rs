@@ -23,7 +23,7 @@ pub(crate) enum Transfer {
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
     /// The unanswered transfers and claims. A request without an entry here is a plain release or acquire.
-    pub(super) uses: BTreeMap<RequestNumber, TicketUse>,
+    pub(super) unanswered_requests: BTreeMap<RequestNumber, TicketUse>,
     /// The transfers that a caller is waiting for.
     pub(super) transfers: BTreeMap<GrantKey, Transfer>,
 }
@@ -42,12 +42,15 @@ impl Tickets {
 
     /// The transfers and claims among these requests.
     pub(super) fn of(&self, requests: &[Request]) -> Vec<(RequestNumber, TicketUse)> {
-        requests.iter().filter_map(|request| Some((request.number, *self.uses.get(&request.number)?))).collect()
+        requests
+            .iter()
+            .filter_map(|request| Some((request.number, *self.unanswered_requests.get(&request.number)?)))
+            .collect()
     }
 
     /// Returns whether the request was a transfer or a claim.
     pub(super) fn on_outcome(&mut self, request: &Request, outcome: &Outcome) -> bool {
-        let has_ticket = self.uses.remove(&request.number).is_some();
+        let has_ticket = self.unanswered_requests.remove(&request.number).is_some();
         if has_ticket
             && let Command::Release { name, token, .. } = &request.command
             && let Some(transfer) = self.transfers.get_mut(&(name.clone(), *token))

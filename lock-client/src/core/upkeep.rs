@@ -25,10 +25,10 @@ const FD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
     /// When the last upkeep of the current connection began.
-    last_ns: Option<u64>,
+    last_upkeep_ns: Option<u64>,
     awaits_view: bool,
     /// When the spare connections' descriptors may be offered again. This needs no timer of its own.
-    offer_ns: u64,
+    next_offer_ns: u64,
     /// The addresses that are still to be dialled.
     plan: VecDeque<Endpoint>,
     view: u64,
@@ -41,9 +41,9 @@ pub(crate) struct Upkeep {
 impl Upkeep {
     /// Called when the sessions have moved to another connection.
     pub(crate) fn restart(&mut self) {
-        self.last_ns = None;
+        self.last_upkeep_ns = None;
         self.awaits_view = false;
-        self.offer_ns = 0;
+        self.next_offer_ns = 0;
         self.drop_plan();
     }
 
@@ -53,7 +53,7 @@ impl Upkeep {
 
     /// When the next upkeep begins.
     pub(crate) fn next_ns(&self, pool: &Pool, connection: &Connection) -> u64 {
-        match self.last_ns {
+        match self.last_upkeep_ns {
             Some(last_ns) => after(last_ns, UPKEEP_INTERVAL),
             None => after(connection.opened_ns, pool.pace.first_upkeep(connection.origin)),
         }
@@ -64,13 +64,13 @@ impl Upkeep {
         if !may_keep_spares(pool, current) {
             pool.close_spares(|_| true);
             pool.cancel_dials(|_| true);
-        } else if now_ns >= self.offer_ns {
-            self.offer_ns = after(now_ns, FD_CHECK_INTERVAL);
+        } else if now_ns >= self.next_offer_ns {
+            self.next_offer_ns = after(now_ns, FD_CHECK_INTERVAL);
             pool.effects.extend(pool.spares.iter().map(|spare| PoolEffect::OfferDescriptor(spare.socket)));
         }
 
         if now_ns >= self.next_ns(pool, connection) {
-            self.last_ns = Some(now_ns);
+            self.last_upkeep_ns = Some(now_ns);
             self.awaits_view = true;
             connection.needs_view = true;
             check_spares(pool, now_ns);
@@ -95,13 +95,13 @@ impl Upkeep {
             self.make_plan(pool, current);
             // The plan counts as failed until no member is missing. The pause ends in time for an upkeep.
             self.failures += 1;
-            self.not_before_ns = after(self.last_ns.unwrap_or(now_ns), fill_pause(self.failures));
+            self.not_before_ns = after(self.last_upkeep_ns.unwrap_or(now_ns), fill_pause(self.failures));
         }
     }
 
     fn make_plan(&mut self, pool: &Pool, current: &Peer) {
         let addresses = &pool.addresses;
-        self.plan.extend(members_without_spare(pool, current).filter_map(|id| addresses.of(id)).cloned());
+        self.plan.extend(members_without_spare(pool, current).filter_map(|id| addresses.address_of(id)).cloned());
         // This client does not use the members' own addresses, so any of its addresses may lead to a missing member.
         // Other members decline such a dial before the handshake.
         if !addresses.is_direct(current) && may_keep_spares(pool, current) {

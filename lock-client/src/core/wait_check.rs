@@ -10,10 +10,10 @@ use crate::core::queued::QueuedAcquires;
 /// The checks for one session on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct WaitCheck {
-    checked: Option<WaitsVersion>,
+    checked_version: Option<WaitsVersion>,
     is_due: bool,
     /// A request for the list is unanswered.
-    is_asked: bool,
+    is_list_requested: bool,
 }
 
 impl WaitCheck {
@@ -31,26 +31,26 @@ impl WaitCheck {
 
     /// Handles the version that a renewal reported.
     pub(crate) fn on_version(&mut self, version: WaitsVersion, queued: &QueuedAcquires) {
-        self.is_due |= self.checked != Some(version) && !self.is_asked && !queued.is_empty();
+        self.is_due |= self.checked_version != Some(version) && !self.is_list_requested && !queued.is_empty();
     }
 
     /// Whether to ask for the list now.
     pub(crate) fn should_request_list(&mut self) -> bool {
-        let asks = !self.is_asked && std::mem::take(&mut self.is_due);
-        self.is_asked |= asks;
+        let asks = !self.is_list_requested && std::mem::take(&mut self.is_due);
+        self.is_list_requested |= asks;
         asks
     }
 
     /// Resends the acquires that are missing from the list.
     pub(crate) fn on_listed(&mut self, waits: &SessionWaits, queued: &mut QueuedAcquires) {
         queued.resend_if(|number| waits.lacks(number));
-        self.is_asked = false;
-        self.checked = (!queued.has_due()).then_some(waits.version);
+        self.is_list_requested = false;
+        self.checked_version = (!queued.has_due()).then_some(waits.version);
     }
 
     /// Called when the server has rejected the request for the list.
     pub(crate) fn on_refused(&mut self) {
-        self.is_asked = false;
+        self.is_list_requested = false;
         self.is_due = true;
     }
 }

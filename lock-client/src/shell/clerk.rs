@@ -178,7 +178,7 @@ async fn run(
     let mut opens = FuturesUnordered::new();
     let mut event = None;
     loop {
-        let ended = task.turn(event.take(), &link.cluster);
+        let ended = task.step(event.take(), &link.cluster);
         if task.served.is_empty() && opens.is_empty() {
             link.reject_joins(joins);
             // The runtime must run once more to close all sockets, because handles can keep it alive for a long time.
@@ -189,7 +189,7 @@ async fn run(
         drop(ended);
         tokio::select! {
             biased;
-            next = task.connection.event() => event = Some(next),
+            next = task.connection.next_event() => event = Some(next),
             Some((opened, start)) = opens.next() => task.begin(start, opened, Clerk::add),
             Some(join) = joins.recv() => {
                 let calls = Arc::clone(&task.context.calls);
@@ -248,7 +248,7 @@ impl ClerkTask {
     }
 
     /// Handles the event, does whatever is due, and returns the sessions that have ended.
-    fn turn(&mut self, event: Option<ClerkEvent>, cluster: &Cluster) -> Vec<InUse> {
+    fn step(&mut self, event: Option<ClerkEvent>, cluster: &Cluster) -> Vec<InUse> {
         let ClerkTask { state, context, connection, timer, served, .. } = self;
         let ClerkState { core, line, timer_ns } = &mut *unpoisoned(state.lock());
 
@@ -316,6 +316,6 @@ impl ServedSession {
     fn report(&mut self, connection: &Connection) {
         let Some(observer) = &mut self.observer else { return };
         let shared = &self.parts.shared;
-        observer.check(shared.session_id(), shared.state(), || connection.describe());
+        observer.report_if_changed(shared.session_id(), shared.state(), || connection.describe());
     }
 }

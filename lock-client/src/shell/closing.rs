@@ -50,7 +50,7 @@ impl SessionParts {
         self.interrupt();
         // All guards are invalid at this point, so each one that has not been dropped counts as a stale user.
         let is_in_use =
-            self.permits.has_users() || self.locks.table.locals().iter().any(|local| local.look(has_stale_users));
+            self.permits.has_users() || self.locks.table.locals().iter().any(|local| local.inspect(has_stale_users));
         if self.shared.is_over() || !is_in_use {
             return self.close().await;
         }
@@ -113,8 +113,8 @@ impl SessionParts {
         self.shared.advance(Stage::Leaving);
         self.shared.wake_clerk();
         let lease = self.shared.lease_length();
-        let is_ended = self.shared.within(lease, self.shared.ended()).await.is_some();
-        let is_lost = self.shared.ending() == Some(AcquireError::SessionLost);
+        let is_ended = self.shared.within(lease, self.shared.until_ended()).await.is_some();
+        let is_lost = self.shared.ending_error() == Some(AcquireError::SessionLost);
         let refusal = self.leaving.lock().refusal.take();
         self.end(Stage::Closed);
         match refusal {
@@ -154,16 +154,16 @@ impl SessionParts {
     async fn until_no_lock_is_busy(&self, is_busy: fn(&CachedLock<Reply>) -> bool) {
         // An unanswered downgrade can lead to another flush later, so the outer loop checks all locks
         // again.
-        while !self.shared.is_over() && self.locks.table.locals().iter().any(|local| local.look(is_busy)) {
+        while !self.shared.is_over() && self.locks.table.locals().iter().any(|local| local.inspect(is_busy)) {
             for local in self.locks.table.locals() {
-                until(&self.locks.context.stepped, || self.shared.is_over() || !local.look(is_busy)).await;
+                until(&self.locks.context.stepped, || self.shared.is_over() || !local.inspect(is_busy)).await;
             }
         }
     }
 
     /// Returns an error if the revoke hook has not yet succeeded for some lock.
     fn check_flushed(&self) -> Result<(), CloseError> {
-        let mut flushing = self.locks.table.locals().into_iter().filter(|local| local.look(CachedLock::is_flushing));
+        let mut flushing = self.locks.table.locals().into_iter().filter(|local| local.inspect(CachedLock::is_flushing));
         match flushing.next() {
             Some(first) => Err(CloseError::Unflushed { count: 1 + flushing.count(), first: first.name().to_string() }),
             None => Ok(()),
@@ -172,7 +172,7 @@ impl SessionParts {
 
     /// Ends the session of a client that has no handles left, as soon as its last guard is dropped.
     pub(crate) async fn close_when_unused(&self) {
-        self.unused().await;
+        self.until_unused().await;
         let is_done = || self.shared.is_over() || !self.shared.outbox.lock().tickets.is_transferring();
         until(&self.locks.context.stepped, is_done).await;
         // Without a hook there is nothing to flush, and the process may be about to exit.
@@ -185,20 +185,20 @@ impl SessionParts {
 
     /// Waits until no local user holds or is waiting for a lock. The client has no handles, so a lock that is not in
     /// use stays unused, and checking each lock once is enough.
-    pub(crate) async fn unused(&self) {
+    pub(crate) async fn until_unused(&self) {
         let check_interval = self.shared.lease_length() / 10;
         for local in self.locks.table.locals() {
-            while local.look(CachedLock::is_wanted) {
+            while local.inspect(CachedLock::is_wanted) {
                 let changed = self.shared.lease.changed.notified();
                 // While this lock is in use, dropping other guards need not wait for the session to end.
                 let used = Arc::clone(&local);
-                self.locks.context.drop_wait.in_use(move || used.look(CachedLock::is_wanted));
+                self.locks.context.drop_wait.in_use(move || used.inspect(CachedLock::is_wanted));
                 if self.shared.is_over() {
                     return;
                 }
 
                 // The user may have stopped before `changed` began listening.
-                if local.look(CachedLock::is_wanted) {
+                if local.inspect(CachedLock::is_wanted) {
                     self.shared.within(check_interval, changed).await;
                 }
             }

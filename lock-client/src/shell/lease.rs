@@ -189,14 +189,14 @@ impl Lease {
     }
 
     /// How much longer the lease is in force, or zero if it is not.
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         self.left_and_deadline().0
     }
 
     /// [`Lease::left`], and the boot time at which the lease expires, in ns.
     pub(crate) fn left_and_deadline(&self) -> (Duration, u64) {
         let deadline_ns = self.deadline_ns();
-        (left(deadline_ns, self.lead_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
+        (time_left(deadline_ns, self.lead_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)
     }
 
     /// Waits until the condition holds. It is checked after each notification of `changed`.
@@ -208,7 +208,7 @@ impl Lease {
     pub(crate) async fn until_lapsed(&self) {
         loop {
             let changed = self.changed.notified();
-            let left = self.left();
+            let left = self.time_left();
             if left.is_zero() {
                 return;
             }
@@ -228,7 +228,7 @@ impl Lease {
 }
 
 /// How much longer the lease is in force. A `deadline_ns` of 0 means that it is not in force.
-fn left(deadline_ns: u64, lead_ns: i64, now: Clocks) -> Duration {
+fn time_left(deadline_ns: u64, lead_ns: i64, now: Clocks) -> Duration {
     Duration::from_nanos(deadline_ns.saturating_sub(now.boot_ns).saturating_sub(now.forward_jump_ns(lead_ns)))
 }
 
@@ -314,7 +314,7 @@ mod tests {
     #[test]
     fn l9_a_wall_clock_jump_shortens_the_remaining_time() {
         let now = Clocks { boot_ns: 1_000, real_ns: 5_000 };
-        let left_ns = [4_100, 4_000, 3_900, 2_000].map(|lead_ns| left(2_000, lead_ns, now).as_nanos());
+        let left_ns = [4_100, 4_000, 3_900, 2_000].map(|lead_ns| time_left(2_000, lead_ns, now).as_nanos());
         assert_eq!(left_ns, [1_000, 1_000, 900, 0]);
     }
 }

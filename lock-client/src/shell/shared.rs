@@ -122,7 +122,7 @@ impl Shared {
     }
 
     /// Why no lock can be acquired. `None` while the session is in use.
-    pub(crate) fn ending(&self) -> Option<AcquireError> {
+    pub(crate) fn ending_error(&self) -> Option<AcquireError> {
         match self.stage() {
             Stage::Open => None,
             Stage::Lost => Some(AcquireError::SessionLost),
@@ -136,14 +136,14 @@ impl Shared {
     }
 
     /// Waits until the session has ended.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn until_ended(&self) {
         // The channel cannot close first, because `self` holds its sender.
         drop(self.over.subscribe().wait_for(|over| *over).await.map(|over| *over));
     }
 
     pub(crate) fn state(&self) -> SessionState {
         // Read the lease first, because ending a session sets the stage before it ends the lease.
-        let is_suspended = self.lease.left().is_zero();
+        let is_suspended = self.lease.time_left().is_zero();
         match self.stage() {
             _ if self.lease.origin.is_forked() => SessionState::Lost,
             Stage::Lost => SessionState::Lost,
@@ -170,12 +170,12 @@ impl Shared {
     }
 
     /// See [`Origin::confine`](crate::fork::Origin::confine).
-    pub(crate) fn confine<T, E>(
+    pub(crate) fn run_unless_forked<T, E>(
         &self,
         forked: E,
         future: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        self.lease.origin.confine(forked, future)
+        self.lease.origin.run_unless_forked(forked, future)
     }
 
     /// A timer that works with any executor.
@@ -207,10 +207,10 @@ impl Shared {
         ask: impl Fn(Service) -> Fut,
     ) -> Result<R, QueryError> {
         let last = Mutex::new(None);
-        let asking = Box::pin(self.calls.repeat(kind, ask, |pause| self.sleep(pause), &last));
+        let asking = Box::pin(self.calls.retry_until_answered(kind, ask, |pause| self.sleep(pause), &last));
         let limited = async {
             let limit = self.timeout(limit);
-            let ended = std::pin::pin!(self.ended());
+            let ended = std::pin::pin!(self.until_ended());
             // Check for the session's end first, because the connection may still serve other sessions.
             match self.within(limit, select(ended, asking)).await {
                 Some(Either::Right((answer, _))) => answer,
@@ -218,7 +218,7 @@ impl Shared {
                 None => Err(QueryError::NoPrimary { waited: limit, last: last.lock().clone() }),
             }
         };
-        self.confine(QueryError::Closed, limited).await
+        self.run_unless_forked(QueryError::Closed, limited).await
     }
 
     /// See [`Session::timeout`].

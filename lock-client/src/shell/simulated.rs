@@ -29,7 +29,7 @@ use crate::shell::clock::Clock;
 use crate::shell::hooks::recoverer::{RECOVERY_LIMIT, Recoverer, RecoveryHook};
 use crate::shell::hooks::releaser::{Job, Releaser};
 use crate::shell::inbox::Inbox;
-use crate::shell::locks::acquire::{Acquire, Wanted};
+use crate::shell::locks::acquire::{Acquire, TableEntryGuard};
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::local_lock::{Flush, Reply};
 use crate::shell::locks::{sets, transfer};
@@ -73,7 +73,7 @@ impl Companion {
 
     /// How much longer the lease is in force, as of the time that the client was last given.
     pub fn lease_left(&self) -> Duration {
-        self.0.shared.lease.left()
+        self.0.shared.lease.time_left()
     }
 
     /// See [`crate::LockClient::acquire`].
@@ -93,7 +93,7 @@ async fn acquire_owned(
     mode: Mode,
     cache_mode: CacheMode,
 ) -> Result<LockGuard, AcquireError> {
-    let wanted = Wanted::new(&parts.locks, parts.locks.table.local(name.as_str())?);
+    let wanted = TableEntryGuard::new(&parts.locks, parts.locks.table.local(name.as_str())?);
     Acquire { locks: &parts.locks, local: wanted.local(), mode, cache_mode }.unlimited().await
 }
 
@@ -206,7 +206,7 @@ impl SimulatedClient {
     /// The numbers of the questions that the clerk would answer with yes.
     pub fn answer(&mut self, now: Clocks, questions: &[Question]) -> Vec<u64> {
         self.set_clocks(now);
-        self.clerk.answer(questions)
+        self.clerk.answer_questions(questions)
     }
 
     /// Sets the random number, from 0 to 1, that determines this client's place among the others. The default is 0.
@@ -334,7 +334,7 @@ impl SimulatedClient {
     /// How much longer the lease is in force.
     pub fn lease_left(&self, now: Clocks) -> Duration {
         self.set_clocks(now);
-        self.parts.shared.lease.left()
+        self.parts.shared.lease.time_left()
     }
 
     /// The key that identifies the guard.
@@ -359,14 +359,14 @@ impl SimulatedClient {
 
     /// Inspects a lock. Returns `None` if the client does not know it.
     pub fn look<R>(&self, name: &LockName, at: impl FnOnce(&CachedLock<Reply>) -> R) -> Option<R> {
-        self.parts.locks.table.find(name.as_str()).map(|lock| lock.look(at))
+        self.parts.locks.table.find(name.as_str()).map(|lock| lock.inspect(at))
     }
 }
 
 impl fmt::Debug for SimulatedClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let locks: Vec<String> =
-            self.parts.locks.table.locals().iter().map(|lock| lock.look(|lock| format!("{lock:?}"))).collect();
+            self.parts.locks.table.locals().iter().map(|lock| lock.inspect(|lock| format!("{lock:?}"))).collect();
         f.debug_struct("SimulatedClient")
             .field("stage", &self.stage())
             .field("session", &self.parts.shared.session)

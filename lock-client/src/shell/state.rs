@@ -50,8 +50,8 @@ pub struct StateChange {
 /// The application's callback for state changes.
 #[derive(Clone)]
 pub(crate) struct Observer {
-    call: Arc<dyn Fn(&StateChange) + Send + Sync>,
-    reported: Option<SessionState>,
+    callback: Arc<dyn Fn(&StateChange) + Send + Sync>,
+    last_reported: Option<SessionState>,
 }
 
 impl fmt::Debug for Observer {
@@ -62,12 +62,17 @@ impl fmt::Debug for Observer {
 
 impl Observer {
     pub(crate) fn new(call: impl Fn(&StateChange) + Send + Sync + 'static) -> Self {
-        Observer { call: Arc::new(call), reported: None }
+        Observer { callback: Arc::new(call), last_reported: None }
     }
 
     /// Reports the state if it has changed. `connection` describes the connection.
-    pub(crate) fn check(&mut self, session: SessionId, state: SessionState, connection: impl Fn() -> String) {
-        let before = self.reported.replace(state);
+    pub(crate) fn report_if_changed(
+        &mut self,
+        session: SessionId,
+        state: SessionState,
+        connection: impl Fn() -> String,
+    ) {
+        let before = self.last_reported.replace(state);
         if before != Some(state) {
             let change = match state {
                 SessionState::Connected if before.is_none() => "is open",
@@ -84,7 +89,7 @@ impl Observer {
                 SessionState::Closed => format!("session {session} {change}"),
                 _ => format!("session {session} {change} ({})", connection()),
             };
-            if catch_unwind(AssertUnwindSafe(|| (self.call)(&StateChange { session, state, message }))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| (self.callback)(&StateChange { session, state, message }))).is_err() {
                 tracing::error!(%state, "the on_state_change callback panicked; the client ignores the panic");
             }
         }

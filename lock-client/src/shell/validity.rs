@@ -75,13 +75,13 @@ impl Validity {
 }
 
 /// Resolves when `is_valid` returns false.
-pub(crate) async fn lost(lease: &Lease, is_valid: impl Fn() -> bool) {
+pub(crate) async fn until_lost(lease: &Lease, is_valid: impl Fn() -> bool) {
     let invalid = async {
         lease.until(|| !is_valid()).await;
         Ok(())
     };
     // In a forked process, the acquisition is invalid too.
-    lease.origin.confine((), invalid).await.ok();
+    lease.origin.run_unless_forked((), invalid).await.ok();
 }
 
 /// Whether a guard or permit can be used (C14).
@@ -129,7 +129,7 @@ impl GuardState {
             until(&lease.changed, is_reached).await;
             Ok(())
         };
-        lease.origin.confine((), reached).await.is_ok() && last == GuardState::Valid
+        lease.origin.run_unless_forked((), reached).await.is_ok() && last == GuardState::Valid
     }
 }
 

@@ -5,16 +5,16 @@ use std::time::Duration;
 use lock_client::Mode::{Exclusive, Shared};
 use lock_client::{CacheMode, FencedStore, LockClient, LockGuard};
 use test_cluster::fake::Cluster;
-use test_cluster::wait::{soon, until};
+use test_cluster::wait::{until, with_deadline};
 
 /// With this lease, only a release can free a lock during a test.
 async fn connect(cluster: &Cluster, cache_mode: CacheMode) -> LockClient {
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(600));
-    soon("a session", builder.connect()).await.expect("the cluster runs").with_cache_mode(cache_mode)
+    with_deadline("a session", builder.connect()).await.expect("the cluster runs").with_cache_mode(cache_mode)
 }
 
 async fn take(client: &LockClient) -> LockGuard {
-    soon("the lock", client.acquire("l", Exclusive)).await.expect("the lock")
+    with_deadline("the lock", client.acquire("l", Exclusive)).await.expect("the lock")
 }
 
 /// Uses the lock until it stays cached.
@@ -102,6 +102,6 @@ async fn c3_shared_acquisitions_overlap_after_one_has_read_the_token() {
     let client = connect(&cluster, CacheMode::Hot).await;
     let first = client.acquire("l", Shared).await.expect("the lock");
     let token = first.token();
-    let second = soon("the lock", client.acquire("l", Shared)).await.expect("the lock");
+    let second = with_deadline("the lock", client.acquire("l", Shared)).await.expect("the lock");
     assert!(second.token() == token && first.is_valid());
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use lock_client::Mode::Exclusive;
 use lock_client::{AcquireError, LockClient, Loss, SessionState};
 use test_cluster::fake::Cluster;
-use test_cluster::wait::{soon, until};
+use test_cluster::wait::{until, with_deadline};
 
 /// A client, and the locks that its revoke hook was called for.
 async fn connect(cluster: &Cluster) -> (LockClient, impl Fn() -> Vec<String>) {
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(600));
-    let client = soon("a session", builder.connect()).await.expect("the cluster runs");
+    let client = with_deadline("a session", builder.connect()).await.expect("the cluster runs");
     let flushed = Arc::new(Mutex::new(Vec::new()));
     let of_hook = Arc::clone(&flushed);
     client.on_revoke(move |revocation| {
@@ -33,7 +33,7 @@ async fn c5_a_lock_is_neither_flushed_nor_passed_on_before_its_work_has_stopped(
     assert!(flushed().is_empty());
 
     drop(guard);
-    soon("the close", client.close()).await.expect("a clean close");
+    with_deadline("the close", client.close()).await.expect("a clean close");
     assert_eq!(flushed(), ["l"]);
     // The other client holds the lock until the cancel for its try-acquire arrives.
     until("the lock is free", || cluster.control.holders("l") == 0).await;
@@ -47,7 +47,7 @@ async fn c5_locks_and_permits_that_stay_in_use_are_left_as_after_a_crash() {
     drop(client.acquire("idle", Exclusive).await.expect("the lock"));
     let guard = client.acquire("busy", Exclusive).await.expect("the lock");
     let permit = client.semaphore("s", 1).expect("a semaphore").acquire().await.expect("a permit");
-    soon("the close", client.close_unused()).await.expect("the idle lock is released");
+    with_deadline("the close", client.close_unused()).await.expect("the idle lock is released");
     assert_eq!((client.state(), permit.loss()), (SessionState::Closed, Some(Loss::Closed)));
     drop((guard, permit));
 
@@ -62,12 +62,12 @@ async fn c5_close_ends_the_session_if_no_lock_is_in_use_or_the_guards_are_manual
     let (client, flushed) = connect(&cluster).await;
     let _manual = client.acquire("bare", Exclusive).await.expect("the lock");
     client.begin_close();
-    soon("the close", client.close()).await.expect("a clean close");
+    with_deadline("the close", client.close()).await.expect("a clean close");
     assert_eq!((flushed().len(), cluster.control.holders("bare")), (1, 0));
 
     let (client, flushed) = connect(&cluster).await;
     drop(client.acquire("idle", Exclusive).await.expect("the lock"));
-    soon("the close", client.close_unused()).await.expect("a clean close");
+    with_deadline("the close", client.close_unused()).await.expect("a clean close");
     until("both sessions are closed", || cluster.control.closes.load(std::sync::atomic::Ordering::SeqCst) == 2).await;
     assert_eq!(flushed().len(), 1);
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use lock_client::Mode::Exclusive;
 use lock_client::{Builder, ClusterIdentity, ConnectError, LockClient, SessionState};
 use test_cluster::fake::Cluster;
-use test_cluster::wait::{soon, until};
+use test_cluster::wait::{until, with_deadline};
 
 const LONG: Duration = Duration::from_secs(600);
 const SHORT: Duration = Duration::from_secs(1);
 
 async fn connect(builder: Builder) -> LockClient {
-    soon("a session", builder.connect()).await.expect("the cluster runs")
+    with_deadline("a session", builder.connect()).await.expect("the cluster runs")
 }
 
 /// Waits until clients have dialled the cluster a few more times.
@@ -37,12 +37,12 @@ async fn c4_a_client_keeps_its_locks_while_another_cluster_runs_at_a_retired_add
         wait_for_more_dials(&foreign).await;
         own.restart(0).await;
     };
-    let (second, ()) = soon("a session", async { tokio::join!(second, restart) }).await;
+    let (second, ()) = with_deadline("a session", async { tokio::join!(second, restart) }).await;
 
     assert!(second.try_acquire("l", Exclusive).await.expect("an answer").is_none(), "a second holder");
     until("the connection", || client.state() == SessionState::Connected).await;
     assert!(guard.is_valid());
-    assert_eq!((foreign.control.callbacks_opened.load(SeqCst), foreign.control.grants()), (0, 0));
+    assert_eq!((foreign.control.callbacks_opened.load(SeqCst), foreign.control.op_count()), (0, 0));
 }
 
 #[tokio::test]

@@ -12,13 +12,13 @@ use tokio::task::JoinHandle;
 
 use Mode::Exclusive;
 use test_cluster::fake::Cluster;
-use test_cluster::wait::{soon, until};
+use test_cluster::wait::{until, with_deadline};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 async fn connect(cluster: &Cluster, lease_ms: u64) -> LockClient {
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_millis(lease_ms)).flush_limit(HOUR);
-    soon("a session", builder.connect()).await.expect("the cluster runs")
+    with_deadline("a session", builder.connect()).await.expect("the cluster runs")
 }
 
 /// A hook that writes until it is allowed to finish or is dropped.
@@ -26,7 +26,7 @@ struct Writer {
     begun: AtomicUsize,
     writing: AtomicUsize,
     may_end: Semaphore,
-    told: Mutex<Option<Revocation>>,
+    revocation: Mutex<Option<Revocation>>,
 }
 
 struct Writing(Arc<Writer>);
@@ -42,7 +42,7 @@ impl Writer {
         self.begun.fetch_add(1, Ordering::SeqCst);
         self.writing.fetch_add(1, Ordering::SeqCst);
         let _writing = Writing(Arc::clone(&self));
-        *self.told.lock() = Some(revocation);
+        *self.revocation.lock() = Some(revocation);
         drop(self.may_end.acquire().await);
         Ok(())
     }
@@ -56,7 +56,7 @@ impl Writer {
     }
 
     fn valid_for(&self) -> Duration {
-        self.told.lock().as_ref().expect("it was called").valid_for()
+        self.revocation.lock().as_ref().expect("it was called").valid_for()
     }
 }
 
@@ -68,7 +68,7 @@ async fn clients_with_writing_hook(cluster: &Cluster, lease_ms: u64) -> (LockCli
         begun: AtomicUsize::new(0),
         writing: AtomicUsize::new(0),
         may_end: Semaphore::new(0),
-        told: Mutex::new(None),
+        revocation: Mutex::new(None),
     });
     let of_hook = Arc::clone(&writer);
     one.on_revoke(move |revocation| Arc::clone(&of_hook).write(revocation));
@@ -90,7 +90,7 @@ async fn l10_a_hook_is_stopped_at_lease_expiry_and_called_again_after_renewal() 
     until("it writes again", || writer.is_writing()).await;
     assert_eq!((writer.begun(), cluster.control.waiters("l")), (2, 1));
     writer.may_end.add_permits(1);
-    soon("the other's lock", waiting).await.expect("the task ends");
+    with_deadline("the other's lock", waiting).await.expect("the task ends");
     assert!(writer.valid_for().is_zero(), "the lock is released");
 }
 
@@ -111,7 +111,7 @@ async fn l23_the_hook_of_a_force_released_lock_is_stopped_before_the_next_grant(
     let cluster = Cluster::start(1);
     let (_one, writer, waiting) = clients_with_writing_hook(&cluster, 1000).await;
     cluster.control.force("l", HOUR);
-    soon("the other's lock", waiting).await.expect("the task ends");
+    with_deadline("the other's lock", waiting).await.expect("the task ends");
     assert!(!writer.is_writing() && writer.valid_for().is_zero());
     assert_eq!(writer.begun(), 1);
 }
@@ -172,7 +172,7 @@ async fn l17_the_session_keeps_a_lock_until_its_hook_has_succeeded() {
         }
     });
     drop(one.acquire("l", Exclusive).await.expect("the lock"));
-    drop(soon("the lock", two.acquire("l", Exclusive)).await.expect("the lock"));
+    drop(with_deadline("the lock", two.acquire("l", Exclusive)).await.expect("the lock"));
     assert_eq!(calls.load(Ordering::SeqCst), 3);
 }
 
@@ -205,7 +205,7 @@ async fn l10_no_hook_is_called_without_a_valid_lease() {
     });
     until("the hooks wait", || begun.load(Ordering::SeqCst) == LOCKS - 1).await;
     cluster.control.freeze.store(true, Ordering::SeqCst);
-    soon("the loss", kept.lost()).await;
+    with_deadline("the loss", kept.lost()).await;
     go_on.add_permits(LOCKS);
     // Two owners are left: the test and the hook function. A running call would be a third one.
     until("the hooks have ended", || Arc::strong_count(&go_on) == 2).await;
@@ -224,7 +224,7 @@ async fn a_hook_that_owns_its_client_is_dropped_when_the_session_ends() {
     let is_owned = Arc::new(());
     let seen = Arc::downgrade(&is_owned);
     client.on_lost(move || drop((owned.clone(), Arc::clone(&is_owned))));
-    soon("the close", client.close()).await.expect("a clean close");
+    with_deadline("the close", client.close()).await.expect("a clean close");
     until("the hook is gone", || seen.strong_count() == 0).await;
     let late = Arc::new(());
     let seen = Arc::downgrade(&late);

@@ -9,14 +9,14 @@ use futures::FutureExt;
 use lock_client::Mode::Exclusive;
 use lock_client::{AcquireError, LockClient, Loss, Mode, SessionState, Wait};
 use test_cluster::fake::Cluster;
-use test_cluster::wait::{soon, until};
+use test_cluster::wait::{until, with_deadline};
 
 const WAIT: Duration = Duration::from_millis(200);
 const SET: [(&str, Mode); 2] = [("free", Exclusive), ("l", Exclusive)];
 
 async fn connect(cluster: &Cluster) -> LockClient {
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(600));
-    soon("a session", builder.connect()).await.expect("the cluster runs")
+    with_deadline("a session", builder.connect()).await.expect("the cluster runs")
 }
 
 /// Whether a timed wait for a lock, a set and a permit reports that the service is unavailable.
@@ -41,9 +41,9 @@ async fn c6_a_timeout_means_in_use_only_if_the_server_or_a_local_user_said_so() 
     let _guard = holder.acquire("l", Exclusive).await.expect("the lock");
     let _permit = holder.semaphore("s", 1).expect("a semaphore").acquire().await.expect("a permit");
     // On a busy machine, an answer can take longer than the wait.
-    soon("the reports", async { while are_unavailable(&client).await != [false; 3] {} }).await;
+    with_deadline("the reports", async { while are_unavailable(&client).await != [false; 3] {} }).await;
 
-    cluster.control.way_ms.store(60_000, SeqCst);
+    cluster.control.submission_delay_ms.store(60_000, SeqCst);
     assert_eq!(are_unavailable(&client).await, [true; 3], "the server does not answer");
     cluster.control.kill(0);
     until("the end of the connection", || holder.state() == SessionState::Disconnected).await;
@@ -59,7 +59,7 @@ async fn c6_a_wait_that_is_shorter_than_a_round_trip_gets_its_first_answer() {
     let client = connect(&cluster).await;
     let _guard = holder.acquire("l", Exclusive).await.expect("the lock");
     let _permit = holder.semaphore("s", 1).expect("a semaphore").acquire().await.expect("a permit");
-    cluster.control.way_ms.store(10, SeqCst);
+    cluster.control.submission_delay_ms.store(10, SeqCst);
     let short = Duration::from_millis(1);
     let semaphore = client.semaphore("s", 1).expect("a semaphore");
     // Only a busy machine needs more than one attempt, and no number of attempts beats the round trip.
@@ -74,7 +74,7 @@ async fn c6_a_wait_that_is_shorter_than_a_round_trip_gets_its_first_answer() {
             }
         }
     };
-    soon("the answers", answers).await;
+    with_deadline("the answers", answers).await;
 }
 
 #[tokio::test]
@@ -105,7 +105,7 @@ async fn c6_a_try_on_several_locks_gets_all_or_none_and_fails_without_an_answer(
     until("the release", || cluster.control.holders("l") == 0).await;
     assert_eq!(client.acquire_with(&SET, Wait::Try).await.expect("both are free").len(), 2);
 
-    cluster.control.way_ms.store(60_000, SeqCst);
+    cluster.control.submission_delay_ms.store(60_000, SeqCst);
     let tried = client.acquire_with(&[("l", Exclusive), ("other", Exclusive)], Wait::Try).await;
     assert!(tried.is_err_and(|error| error.is_unavailable()));
 }
@@ -117,13 +117,13 @@ async fn c7_cancelled_watches_leave_room_for_other_calls_on_the_connection() {
     for round in 0..5 {
         let mut watches: Vec<_> = (0..120).map(|number| client.watch(format!("{round}/{number}"))).collect();
         for watch in &mut watches {
-            soon("the state", watch.next()).await.expect("the state");
+            with_deadline("the state", watch.next()).await.expect("the state");
         }
         let mut changes = futures::future::join_all(watches.iter_mut().map(lock_client::Watch::next)).boxed();
-        let are_waiting = until("the fetches", || cluster.control.fetched.lock().len() == 120 * (round + 1));
+        let are_waiting = until("the fetches", || cluster.control.fetched_prefixes.lock().len() == 120 * (round + 1));
         tokio::select! { _ = &mut changes => panic!("no lock has changed"), () = are_waiting => {} }
     }
-    drop(soon("the lock", client.acquire("l", Exclusive)).await.expect("the lock"));
+    drop(with_deadline("the lock", client.acquire("l", Exclusive)).await.expect("the lock"));
     assert_eq!(cluster.control.hellos.load(SeqCst), 1);
 }
 
@@ -135,7 +135,7 @@ async fn c9_each_session_state_change_is_reported_and_a_loss_includes_its_cause(
     let of_client = Arc::clone(&states);
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(3));
     let builder = builder.on_state_change(move |change| of_client.lock().expect("no panic").push(change.state));
-    let client = soon("a session", builder.connect()).await.expect("the cluster runs");
+    let client = with_deadline("a session", builder.connect()).await.expect("the cluster runs");
     let reported = async |state| until("the report", || states.lock().expect("no panic").last() == Some(&state)).await;
     let guard = client.acquire("l", Exclusive).await.expect("the lock");
     assert_eq!((client.state(), guard.loss()), (Connected, None));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lock_client::{LockClient, Mode};
 use test_cluster::fake::Cluster;
-use test_cluster::wait::soon;
+use test_cluster::wait::with_deadline;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -19,8 +19,8 @@ fn outdated_cluster(members: usize) -> Cluster {
 async fn an_outdated_cluster_is_reported_long_before_the_connect_timeout() {
     let cluster = outdated_cluster(3);
     let builder = || LockClient::builder(cluster.addresses()).connect_timeout(HOUR);
-    let of_session = soon("the error", builder().connect()).await.expect_err("too old");
-    let of_operator = soon("the error", builder().connect_operator()).await.expect_err("too old");
+    let of_session = with_deadline("the error", builder().connect()).await.expect_err("too old");
+    let of_operator = with_deadline("the error", builder().connect_operator()).await.expect_err("too old");
     for error in [of_session, of_operator] {
         assert!(!error.is_outage() && error.to_string().contains("upgrade"), "{error}");
     }
@@ -32,7 +32,7 @@ async fn one_outdated_member_neither_stops_a_client_nor_hides_an_outage() {
     let new = Cluster::start(2);
     let builder = || LockClient::builder([old.addresses(), new.addresses()].concat());
     let client = builder().connect().await.expect("the other members serve");
-    drop(soon("the lock", client.acquire("l", Mode::Exclusive)).await.expect("the lock"));
+    drop(with_deadline("the lock", client.acquire("l", Mode::Exclusive)).await.expect("the lock"));
 
     new.control.kill(0);
     new.control.kill(1);

@@ -10,14 +10,14 @@ use lock_client::{AcquireError, ConnectError, LockClient, LockGuard, Mode, Query
 
 use Mode::{Exclusive, Shared};
 use test_cluster::fake::Cluster;
-use test_cluster::wait::{soon, until};
+use test_cluster::wait::{until, with_deadline};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 async fn connect(cluster: &Cluster, lease_ms: u64) -> LockClient {
     let lease = Duration::from_millis(lease_ms);
     let builder = LockClient::builder(cluster.addresses()).name("test").lease(lease);
-    soon("a session", builder.connect()).await.expect("the cluster runs")
+    with_deadline("a session", builder.connect()).await.expect("the cluster runs")
 }
 
 #[tokio::test]
@@ -34,7 +34,7 @@ async fn a_cached_lock_is_acquired_without_a_request() {
         assert_eq!(client.acquire("orders/42", Shared).await.expect("the lock").token(), token);
     }
     assert_eq!(cluster.control.submissions.load(Ordering::SeqCst), 1);
-    soon("the close", client.close()).await.expect("a clean close");
+    with_deadline("the close", client.close()).await.expect("a clean close");
     assert_eq!(cluster.control.holders("orders/42"), 0);
     assert_eq!(client.acquire("orders/42", Shared).await.expect_err("it is refused"), AcquireError::Closed);
 }
@@ -46,7 +46,7 @@ async fn a_released_lock_has_a_higher_token_for_the_next_user_in_the_same_client
     let first = client.acquire("l", Exclusive).await.expect("the lock");
     let token = first.token();
     first.release();
-    let next = soon("the lock", client.acquire("l", Exclusive)).await.expect("the lock");
+    let next = with_deadline("the lock", client.acquire("l", Exclusive)).await.expect("the lock");
     assert!(next.token() > token);
 }
 
@@ -66,7 +66,7 @@ async fn a_cached_lock_is_flushed_before_another_client_gets_it() {
         }
     });
     let token = one.acquire("l", Exclusive).await.expect("the lock").token();
-    let guard = soon("the lock", two.acquire("l", Exclusive)).await.expect("the lock");
+    let guard = with_deadline("the lock", two.acquire("l", Exclusive)).await.expect("the lock");
     assert_eq!(flushed.load(Ordering::SeqCst), 1);
     assert!(guard.token() > token);
     assert!(one.try_acquire("l", Shared).await.expect("an answer").is_none(), "in use");
@@ -78,17 +78,19 @@ async fn a_client_finds_the_primary_from_a_backup_and_after_a_change() {
     let cluster = Cluster::start(3);
     cluster.control.set_primary(2);
     let builder = LockClient::builder([cluster.addresses()[0].clone()]).lease(Duration::from_secs(5));
-    let client = soon("a session", builder.connect()).await.expect("a session");
+    let client = with_deadline("a session", builder.connect()).await.expect("a session");
     let guard = client.acquire("a", Exclusive).await.expect("the lock");
     let other = connect(&cluster, 1000).await;
     let waiting = tokio::spawn(async move { other.acquire("a", Exclusive).await.map(|guard| guard.token()) });
     until("the other waits", || cluster.control.waiters("a") == 1).await;
     cluster.control.set_primary(1);
-    drop(soon("a lock of the new primary", client.acquire("b", Exclusive)).await.expect("the lock"));
+    drop(with_deadline("a lock of the new primary", client.acquire("b", Exclusive)).await.expect("the lock"));
     assert!(guard.is_valid(), "guards survive a change of the primary");
     let token = guard.token();
     drop(guard);
-    assert!(soon("the other's lock", waiting).await.expect("the task ends").expect("what it waited for") > token);
+    assert!(
+        with_deadline("the other's lock", waiting).await.expect("the task ends").expect("what it waited for") > token
+    );
 }
 
 #[tokio::test]
@@ -97,11 +99,11 @@ async fn a_request_whose_answer_was_lost_is_executed_once() {
     let client = connect(&cluster, 10_000).await;
     for round in 0..5 {
         cluster.control.lose_answers.store(1, Ordering::SeqCst);
-        let guard = soon("the lock", client.acquire(format!("l{round}"), Exclusive)).await.expect("the lock");
+        let guard = with_deadline("the lock", client.acquire(format!("l{round}"), Exclusive)).await.expect("the lock");
         assert!(guard.is_valid());
     }
     assert_eq!(cluster.control.lose_answers.load(Ordering::SeqCst), 0);
-    assert_eq!(cluster.control.grants(), 6, "one session and five locks, each granted once");
+    assert_eq!(cluster.control.op_count(), 6, "one session and five locks, each granted once");
 }
 
 #[tokio::test]
@@ -115,7 +117,7 @@ async fn guards_survive_a_restart_of_the_server_within_the_lease() {
     let error = client.acquire_timeout("c", Exclusive, Duration::from_millis(50)).await.expect_err("it is refused");
     assert!(error.to_string().starts_with("the lock was not acquired within 50 ms"), "{error}");
     cluster.restart(0).await;
-    assert!(soon("the lock", waiting).await.expect("the task ends").expect("what it waited for"));
+    assert!(with_deadline("the lock", waiting).await.expect("the task ends").expect("what it waited for"));
     assert!(guard.is_valid());
 }
 
@@ -131,14 +133,17 @@ async fn l10_lease_expiry_invalidates_guards_and_a_later_renewal_resumes_the_ses
     let guard = client.acquire("used", Exclusive).await.expect("the lock");
     let idle = client.acquire("idle", Exclusive).await.expect("the lock").token();
     cluster.control.freeze.store(true, Ordering::SeqCst);
-    soon("the loss", guard.lost()).await;
+    with_deadline("the loss", guard.lost()).await;
     assert!(!guard.is_valid() && guard.valid_for().is_zero());
     assert!(client.acquire_timeout("idle", Exclusive, Duration::from_millis(20)).await.is_err());
     cluster.control.freeze.store(false, Ordering::SeqCst);
-    let again = soon("the used lock", client.acquire("used", Exclusive)).await.expect("the lock");
+    let again = with_deadline("the used lock", client.acquire("used", Exclusive)).await.expect("the lock");
     assert!(again.token() > guard.token(), "a new grant");
     assert!(!guard.is_valid() && again.is_valid());
-    assert_eq!(soon("the idle lock", client.acquire("idle", Exclusive)).await.expect("the lock").token(), idle);
+    assert_eq!(
+        with_deadline("the idle lock", client.acquire("idle", Exclusive)).await.expect("the lock").token(),
+        idle
+    );
     drop(guard);
     assert!(again.is_valid());
     until("both hooks", || events.lock().len() == 2).await;
@@ -161,8 +166,8 @@ async fn a_session_that_the_server_ended_is_lost_with_its_guards_and_waiters() {
     let waiting = tokio::spawn(async move { waiter.acquire("b", Exclusive).await.map(drop) });
     until("it waits", || cluster.control.waiters("b") == 1).await;
     cluster.control.expire_all();
-    soon("the loss", guard.lost()).await;
-    assert_eq!(soon("the waiter", waiting).await.expect("the task ends"), Err(AcquireError::SessionLost));
+    with_deadline("the loss", guard.lost()).await;
+    assert_eq!(with_deadline("the waiter", waiting).await.expect("the task ends"), Err(AcquireError::SessionLost));
     assert_eq!(client.acquire("c", Shared).await.expect_err("it is refused"), AcquireError::SessionLost);
     until("the hook", || lost.load(Ordering::SeqCst) == 1).await;
 }
@@ -176,9 +181,9 @@ async fn a_client_learns_after_a_reconnect_that_its_session_has_ended() {
     cluster.control.expire_all();
     let waiter = client.clone();
     let waiting = tokio::spawn(async move { waiter.acquire("b", Exclusive).await.map(drop) });
-    soon("the loss", guard.lost()).await;
+    with_deadline("the loss", guard.lost()).await;
     cluster.restart(0).await;
-    assert_eq!(soon("the waiter", waiting).await.expect("the task ends"), Err(AcquireError::SessionLost));
+    assert_eq!(with_deadline("the waiter", waiting).await.expect("the task ends"), Err(AcquireError::SessionLost));
 }
 
 #[tokio::test]
@@ -189,7 +194,7 @@ async fn a_connect_gives_up_only_at_its_timeout() {
         let began = std::time::Instant::now();
         let timeout = Duration::from_millis(ms);
         let connecting = LockClient::builder(cluster.addresses()).connect_timeout(timeout).connect();
-        let error = soon("the error", connecting).await.expect_err("there is no primary");
+        let error = with_deadline("the error", connecting).await.expect_err("there is no primary");
         assert!(began.elapsed() >= timeout, "{error}");
     };
     futures::future::join_all([100, 700, 1500].map(fails_in_time)).await;
@@ -203,7 +208,7 @@ async fn a_failed_connect_reports_the_answer_of_each_server() {
     cluster.control.kill(1);
     addresses.push("127.0.0.1:1".into());
     let builder = LockClient::builder(addresses.clone()).connect_timeout(Duration::from_millis(300));
-    let error = soon("the error", builder.connect()).await.expect_err("it is refused");
+    let error = with_deadline("the error", builder.connect()).await.expect_err("it is refused");
     let text = error.to_string();
     assert_matches!(error, ConnectError::NoPrimary { tried, .. } if tried.len() == 3, "{text}");
     assert!(addresses.iter().all(|address| text.contains(address)), "{text}");
@@ -253,15 +258,15 @@ async fn l23_a_force_released_lock_is_granted_to_another_client_after_its_guard_
     let waiting = tokio::spawn(async move { two.acquire("l", Exclusive).await.map(|guard| guard.token()) });
     until("the other waits", || cluster.control.waiters("l") == 1).await;
     cluster.control.force("l", HOUR);
-    soon("the loss", guard.lost()).await;
+    with_deadline("the loss", guard.lost()).await;
     assert!(!guard.is_valid() && kept.is_valid());
     // Once this acquire is answered, the server has also received all earlier requests.
-    drop(soon("another lock", one.acquire("other", Exclusive)).await.expect("the lock"));
+    drop(with_deadline("another lock", one.acquire("other", Exclusive)).await.expect("the lock"));
     assert_eq!((cluster.control.unconfirmed("l"), cluster.control.holders("l")), (1, 0), "its user may still write");
     let forced = guard.token();
     drop(guard);
-    let token = soon("the other's lock", waiting).await.expect("the task ends").expect("what it waited for");
-    let again = soon("a new grant", one.acquire("l", Exclusive)).await.expect("the lock");
+    let token = with_deadline("the other's lock", waiting).await.expect("the task ends").expect("what it waited for");
+    let again = with_deadline("a new grant", one.acquire("l", Exclusive)).await.expect("the lock");
     assert!(token > forced && again.token() > token);
 }
 
@@ -271,8 +276,8 @@ async fn l23_an_application_that_keeps_a_lost_guard_can_reacquire_the_lock_after
     let client = connect(&cluster, 1000).await;
     let guard = client.acquire("l", Exclusive).await.expect("the lock");
     cluster.control.force("l", HOUR);
-    soon("the loss", guard.lost()).await;
-    let again = soon("a new grant", client.acquire("l", Exclusive)).await.expect("the lock");
+    with_deadline("the loss", guard.lost()).await;
+    let again = with_deadline("a new grant", client.acquire("l", Exclusive)).await.expect("the lock");
     assert!(again.token() > guard.token());
     drop(guard);
     assert!(again.is_valid() && client.lock("l").expect("a name").acquire_cached(Shared).is_none(), "still in use");
@@ -314,12 +319,12 @@ async fn a_client_reports_the_holders_of_locks_and_the_status_of_members() {
         client.acquire("p/2", Shared).await.expect("the lock"),
     ];
     let _other = client.acquire("q", Shared).await.expect("the lock");
-    let entry = soon("the answer", client.inspect("p/1")).await.expect("an answer");
+    let entry = with_deadline("the answer", client.inspect("p/1")).await.expect("an answer");
     assert_eq!((entry.holders[0].token, entry.holders[0].session), (guards[0].token(), client.session()));
     let names: Vec<String> =
         client.locks("p/").await.expect("an answer").into_iter().map(|entry| entry.name.to_string()).collect();
     assert_eq!(names, ["p/1", "p/2"]);
-    let backup = soon("the status", client.member_status(&cluster.addresses()[1])).await.expect("an answer");
+    let backup = with_deadline("the status", client.member_status(&cluster.addresses()[1])).await.expect("an answer");
     assert_eq!(backup.id, 1);
     let error = client.member_status("127.0.0.1:1").await.expect_err("it is refused");
     assert_matches!(error, QueryError::Refused(_), "{error}");
@@ -329,8 +334,9 @@ async fn a_client_reports_the_holders_of_locks_and_the_status_of_members() {
 async fn a_client_checks_for_a_holder_before_a_try_unless_its_recent_tries_succeeded() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 600_000).await;
-    let questions = || cluster.control.questions.load(Ordering::SeqCst);
-    let try_lock = async |name: &str| soon("an answer", client.try_acquire(name, Exclusive)).await.expect("it serves");
+    let questions = || cluster.control.in_use_queries.load(Ordering::SeqCst);
+    let try_lock =
+        async |name: &str| with_deadline("an answer", client.try_acquire(name, Exclusive)).await.expect("it serves");
     let mut guards = Vec::new();
     for number in 0..20 {
         guards.push(try_lock(&number.to_string()).await.expect("it is free"));
@@ -351,16 +357,16 @@ async fn hundreds_of_concurrent_queries_take_turns() {
     const QUERIES: usize = 270;
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 4000).await;
-    cluster.control.page_ms.store(100, Ordering::SeqCst);
+    cluster.control.page_delay_ms.store(100, Ordering::SeqCst);
     let mut questions = tokio::task::JoinSet::new();
     for _ in 0..QUERIES {
         let asking = client.clone();
         questions.spawn(async move { asking.values_page("", None, 1).await.map(drop) });
     }
-    while let Some(answered) = soon("an answer", questions.join_next()).await {
+    while let Some(answered) = with_deadline("an answer", questions.join_next()).await {
         assert_eq!(answered.expect("no panic"), Ok(()));
     }
-    drop(soon("the lock", client.acquire("l", Exclusive)).await.expect("the lock"));
+    drop(with_deadline("the lock", client.acquire("l", Exclusive)).await.expect("the lock"));
     assert_eq!(cluster.control.callbacks_opened.load(Ordering::SeqCst), 1, "the client has not connected again");
 }
 
@@ -415,7 +421,7 @@ async fn tasks_of_three_clients_use_one_busy_lock_one_at_a_time() {
             });
         }
     }
-    while let Some(done) = soon("a task", tasks.join_next()).await {
+    while let Some(done) = with_deadline("a task", tasks.join_next()).await {
         done.expect("no task fails");
     }
 }
@@ -427,13 +433,13 @@ async fn a_try_with_a_long_round_trip_reports_in_use_only_for_a_used_lock() {
     let two = connect(&cluster, 10_000).await;
     drop(one.acquire("idle", Exclusive).await.expect("the lock"));
     let _guard = one.acquire("used", Exclusive).await.expect("the lock");
-    cluster.control.way_ms.store(2 * lock_client::TRY_WAIT.as_millis() as u64, Ordering::SeqCst);
+    cluster.control.submission_delay_ms.store(2 * lock_client::TRY_WAIT.as_millis() as u64, Ordering::SeqCst);
     for (name, is_had) in [("free", true), ("idle", true), ("used", false)] {
         // On a busy machine, the other client can take longer than a try-acquire waits. The next attempt then finds the
         // lock free.
         let mut had = None;
         for _ in 0..if is_had { 20 } else { 1 } {
-            had = had.or(soon("the answer", two.try_acquire(name, Exclusive)).await.expect("an answer"));
+            had = had.or(with_deadline("the answer", two.try_acquire(name, Exclusive)).await.expect("an answer"));
         }
         assert_eq!(had.is_some(), is_had, "{name}");
     }
@@ -443,13 +449,13 @@ async fn a_try_with_a_long_round_trip_reports_in_use_only_for_a_used_lock() {
 async fn a_client_finds_the_primary_after_all_configured_servers_were_replaced() {
     let cluster = Cluster::start(2);
     let builder = LockClient::builder([cluster.addresses()[0].clone()]).lease(Duration::from_secs(10));
-    let client = soon("a session", builder.connect()).await.expect("a session");
+    let client = with_deadline("a session", builder.connect()).await.expect("a session");
     until("it asks who the members are", || cluster.control.statuses.load(Ordering::SeqCst) > 0).await;
     // Once this acquire is answered, the client has also received the member list.
     let guard = client.acquire("a", Exclusive).await.expect("the lock");
     cluster.control.set_primary(1);
     cluster.control.kill(0);
-    drop(soon("a lock of the new primary", client.acquire("b", Exclusive)).await.expect("the lock"));
+    drop(with_deadline("a lock of the new primary", client.acquire("b", Exclusive)).await.expect("the lock"));
     assert!(guard.is_valid());
 }
 
@@ -480,11 +486,11 @@ async fn l18_a_fast_try_reports_a_conflicting_local_user_without_waiting() {
     let try_lock = async |client: &LockClient, name, mode| client.acquire_with(&[(name, mode)], Wait::Try).await;
     let is_in_use = |error: AcquireError| matches!(error, AcquireError::Timeout { .. }) && !error.is_unavailable();
     let at_once = |name, mode| try_lock(&client, name, mode).now_or_never().expect("an answer without a wait");
-    let writer = soon("the lock", try_lock(&client, "l", Exclusive)).await.expect("it is free");
+    let writer = with_deadline("the lock", try_lock(&client, "l", Exclusive)).await.expect("it is free");
     assert!(at_once("l", Shared).is_err_and(is_in_use) && at_once("l", Exclusive).is_err_and(is_in_use));
     assert!(try_lock(&other, "l", Shared).await.is_err_and(is_in_use));
     drop(writer);
-    drop(soon("the lock", client.acquire("m", Exclusive)).await.expect("the lock"));
+    drop(with_deadline("the lock", client.acquire("m", Exclusive)).await.expect("the lock"));
     let _reader = client.acquire_if_cached("m", Shared).expect("it is cached");
     assert!(at_once("m", Shared).is_ok() && at_once("m", Exclusive).is_err_and(is_in_use));
     client.abandon();
@@ -504,8 +510,8 @@ async fn a_try_without_a_primary_is_an_error() {
 async fn a_closed_client_does_not_ask_members() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 10_000).await;
-    soon("the close", client.close()).await.expect("a clean close");
-    let asked = soon("the answer", client.member_status(&cluster.addresses()[0])).await;
+    with_deadline("the close", client.close()).await.expect("a clean close");
+    let asked = with_deadline("the answer", client.member_status(&cluster.addresses()[0])).await;
     assert_eq!(asked.expect_err("it is refused"), QueryError::Closed);
 }
 

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use lock_client::Mode::Exclusive;
 use lock_client::{Builder, LockClient, LockGuard, Releasing, SessionState};
 use test_cluster::fake::Cluster;
-use test_cluster::wait::{soon, until};
+use test_cluster::wait::{until, with_deadline};
 
 /// The documented limit on the wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -25,11 +25,11 @@ fn builder(cluster: &Cluster) -> Builder {
 }
 
 async fn connect(cluster: &Cluster) -> LockClient {
-    soon("a session", builder(cluster).connect()).await.expect("the cluster runs")
+    with_deadline("a session", builder(cluster).connect()).await.expect("the cluster runs")
 }
 
 async fn take(client: &LockClient, name: &str) -> LockGuard {
-    soon("the lock", client.acquire(name, Exclusive)).await.expect("the lock")
+    with_deadline("the lock", client.acquire(name, Exclusive)).await.expect("the lock")
 }
 
 async fn wait(releasing: Releasing, is_blocking: bool) {
@@ -42,7 +42,7 @@ async fn wait(releasing: Releasing, is_blocking: bool) {
 
 /// Makes the primary stop answering submissions.
 fn hang_primary(cluster: &Cluster) {
-    cluster.control.way_ms.store(600_000, SeqCst);
+    cluster.control.submission_delay_ms.store(600_000, SeqCst);
 }
 
 /// Returns a client whose primary is hung, and more guards than the number of releases it will send without an answer.
@@ -71,7 +71,7 @@ async fn block_clerk_mid_turn(
         stopped.wake();
         resumed.recv().ok();
     });
-    let other = soon("a session", other.connect()).await.expect("the cluster runs");
+    let other = with_deadline("a session", other.connect()).await.expect("the cluster runs");
     until("the observer", || stopped.0.load(SeqCst)).await;
     (other, resume)
 }

@@ -7,13 +7,13 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use lock_client::Mode::Exclusive;
 use lock_client::{AcquireError, Builder, LockClient};
 use test_cluster::fake::Cluster;
-use test_cluster::wait::{soon, until};
+use test_cluster::wait::{until, with_deadline};
 
 /// With this lease, no keep-alive brings a revoke in time.
 const LONG: Duration = Duration::from_secs(600);
 
 async fn connect(builder: Builder) -> LockClient {
-    soon("a session", builder.connect()).await.expect("the cluster runs")
+    with_deadline("a session", builder.connect()).await.expect("the cluster runs")
 }
 
 fn builder(cluster: &Cluster, lease: Duration) -> Builder {
@@ -21,7 +21,7 @@ fn builder(cluster: &Cluster, lease: Duration) -> Builder {
 }
 
 async fn assert_acquires(client: &LockClient, name: &str) {
-    drop(soon(name, client.acquire(name, Exclusive)).await.expect("the lock"));
+    drop(with_deadline(name, client.acquire(name, Exclusive)).await.expect("the lock"));
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn hundreds_of_sessions_use_one_connection_and_exclude_each_other() {
         assert_eq!(set(false), (guard.token().0, true));
     });
     let mut uses: FuturesUnordered<_> = uses.collect();
-    while soon("the next use", uses.next()).await.is_some() {}
+    while with_deadline("the next use", uses.next()).await.is_some() {}
     // If the member is slow, the clerk dials again, but for all sessions together.
     assert!(cluster.control.hellos.load(SeqCst) <= 30);
     // Otherwise, dropping each client would wait for the member.
@@ -92,7 +92,7 @@ async fn a_session_that_ended_during_a_failover_is_lost() {
     cluster.control.expire_all();
     cluster.control.set_primary(1);
     cluster.control.kill(0);
-    soon("the loss", guard.lost()).await;
+    with_deadline("the loss", guard.lost()).await;
 }
 
 #[tokio::test]

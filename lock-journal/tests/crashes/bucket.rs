@@ -32,7 +32,7 @@ pub(crate) fn a_versioned_bucket_is_rejected_unless_the_application_allows_it(se
 }
 
 pub(crate) fn a_changed_upload_is_not_confirmed(setup: Setup) {
-    let proxy = Proxy::before(&setup.storage);
+    let proxy = Proxy::in_front_of(&setup.storage);
     setup.run(async {
         let journal = Journal::open(setup.locks(), open_store(&proxy.endpoint()), &setup.name).await.expect("it opens");
         begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
@@ -51,13 +51,13 @@ pub(crate) fn a_changed_upload_is_not_confirmed(setup: Setup) {
 }
 
 pub(crate) fn one_corrupt_response_is_not_reported_as_damage(setup: Setup) {
-    let proxy = Proxy::before(&setup.storage);
+    let proxy = Proxy::in_front_of(&setup.storage);
     setup.run(async {
         let writer = setup.open().await;
         let cases = [
             (Fault::ChangeAnswer, "/format"),
             (Fault::ChangeAnswer, "/a/0"),
-            (Fault::Refuse(404, "NoSuchKey"), "/a/0"),
+            (Fault::Reject(404, "NoSuchKey"), "/a/0"),
         ];
         for (round, (fault, file)) in (1..).zip(cases) {
             let value = format!("a={round}");
@@ -73,13 +73,13 @@ pub(crate) fn one_corrupt_response_is_not_reported_as_damage(setup: Setup) {
 /// `JOURNAL_FAULT_SECONDS` sets the duration.
 pub(crate) fn request_failures_preserve_the_total_and_every_confirmed_transfer(mut setup: Setup) {
     let seconds = std::env::var("JOURNAL_FAULT_SECONDS").map_or(20, |text| text.parse().expect("a number"));
-    let proxy = Proxy::before(&setup.storage);
+    let proxy = Proxy::in_front_of(&setup.storage);
     let seed = test_size::seed();
     proxy.fail_at_random(seed, 40, &Fault::TRANSIENT);
     // The tellers go through the proxy, while the audit uses the store that the setup opened.
     setup.storage = proxy.endpoint();
     setup.has_faults = true;
-    let plan = FaultPlan { faults: 3, at_least: Duration::from_secs(seconds) };
+    let plan = FaultPlan { faults: 3, min_duration: Duration::from_secs(seconds) };
     run_banks(&setup, 1, plan, || proxy.heal());
     let counts = proxy.counts();
     eprintln!("seed {seed}: {counts:?}");

@@ -117,7 +117,7 @@ struct Process {
     store: BreakPoints,
     name: String,
     journal: OnceLock<Journal>,
-    begun: Mutex<Option<Transaction>>,
+    transaction: Mutex<Option<Transaction>>,
 }
 
 pub(crate) fn main(arguments: &[String]) -> ExitCode {
@@ -128,7 +128,7 @@ pub(crate) fn main(arguments: &[String]) -> ExitCode {
         store: BreakPoints::new(open_store(storage)),
         name: name.clone(),
         journal: OnceLock::new(),
-        begun: Mutex::default(),
+        transaction: Mutex::default(),
     });
     let (sender, mut commands) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
@@ -169,10 +169,10 @@ impl Process {
             "commit" => begin(self.journal(), rest).await?.commit().await?,
             "begin" => {
                 let transaction = begin(self.journal(), rest).await?;
-                *self.begun.lock() = Some(transaction);
+                *self.transaction.lock() = Some(transaction);
             }
             "end" => {
-                let transaction = self.begun.lock().take().expect("a transaction has begun");
+                let transaction = self.transaction.lock().take().expect("a transaction has begun");
                 transaction.commit().await?;
             }
             "read" => return read(self.journal(), rest).await,

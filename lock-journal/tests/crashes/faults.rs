@@ -25,7 +25,7 @@ const PROGRESS_DEADLINE: Duration = Duration::from_secs(180);
 /// A fault stalls a bank for about one lease, so several banks run concurrently.
 pub(crate) fn kills_and_pauses_preserve_the_total_and_every_confirmed_transfer(setup: Setup) {
     let (banks, faults) = short_or_long((3, 4), (5, 200));
-    run_banks(&setup, banks, FaultPlan { faults, at_least: Duration::ZERO }, || {});
+    run_banks(&setup, banks, FaultPlan { faults, min_duration: Duration::ZERO }, || {});
 }
 
 /// The faults to inject into one bank.
@@ -33,7 +33,7 @@ pub(crate) fn kills_and_pauses_preserve_the_total_and_every_confirmed_transfer(s
 pub(crate) struct FaultPlan {
     /// Number of kills and pauses. More are injected if these take less than `at_least`.
     pub(crate) faults: usize,
-    pub(crate) at_least: Duration,
+    pub(crate) min_duration: Duration,
 }
 
 /// Disturbs the banks, calls `heal`, and audits them.
@@ -54,7 +54,7 @@ pub(crate) fn run_banks(setup: &Setup, banks: usize, plan: FaultPlan, heal: impl
 
 /// Returns the number of faults, and the output of all tellers.
 fn inject_faults(setup: &Setup, bank: &str, plan: FaultPlan, seed: u64) -> (usize, Vec<String>) {
-    let end = Instant::now() + plan.at_least;
+    let end = Instant::now() + plan.min_duration;
     let lease = short_or_long(SHORT_LEASE, SHORTEST_LEASE);
     let start = || {
         let teller = Client::start(setup, bank, lease);
@@ -79,7 +79,7 @@ fn inject_faults(setup: &Setup, bank: &str, plan: FaultPlan, seed: u64) -> (usiz
                 assert!(
                     started.elapsed() < PROGRESS_DEADLINE,
                     "no transfer is confirmed: {}",
-                    setup.run(locks(setup, bank))
+                    setup.run(describe_locks(setup, bank))
                 );
                 std::thread::sleep(Duration::from_millis(20));
                 output.extend(tellers.iter().flat_map(|teller| teller.lines.try_iter()));
@@ -101,7 +101,7 @@ fn inject_faults(setup: &Setup, bank: &str, plan: FaultPlan, seed: u64) -> (usiz
 }
 
 /// Describes what the tellers are waiting for.
-async fn locks(setup: &Setup, bank: &str) -> String {
+async fn describe_locks(setup: &Setup, bank: &str) -> String {
     let client = setup.locks().connect().await.expect("a session");
     let mut locks = client.locks(bank).await.expect("an answer");
     locks.retain(|lock| !lock.waiters.is_empty());

@@ -20,7 +20,7 @@ pub(crate) async fn activity(handle: &Handle) -> Option<Activity> {
             locks: machine.lock_count() as u64,
             waiters: statistics.waiters + machine.semaphore_counts().1.waiting,
             grants: statistics.granted_at_once + statistics.waits.count(),
-            expired: statistics.expired,
+            expired: statistics.expired_sessions,
         }
     });
     tokio::time::timeout(VISIT_TIMEOUT, visit).await.ok().flatten()

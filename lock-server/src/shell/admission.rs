@@ -6,7 +6,7 @@ use std::time::Duration;
 use lock_protocol::Condition;
 use rsm::Status;
 
-use crate::shell::application::Pulse;
+use crate::shell::application::StateSummary;
 use crate::shell::edge::limits::seats::Seats;
 use crate::shell::old_members::OldMembers;
 
@@ -27,7 +27,7 @@ impl RejectionReason {
     pub(crate) const LABELS: [&str; 4] = ["restore", "log_full", "session_limit", "connection_limit"];
 
     /// Returns `None` if this member is opening sessions, or is not the active primary.
-    pub(crate) fn find(pulse: &Pulse, status: &Status, seats: &Seats) -> Option<RejectionReason> {
+    pub(crate) fn find(pulse: &StateSummary, status: &Status, seats: &Seats) -> Option<RejectionReason> {
         pulse.serving?;
         let log_full = (!status.has_room()).then_some(RejectionReason::LogFull);
         let session_limit = pulse.is_at_session_limit.then_some(RejectionReason::SessionLimit);

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::core::history::ObservedRole;
 use crate::core::machine::{Machine, Op, Reply, level};
-use crate::core::primary::{News, RawTime, RetryerEvent, RevokerEvent, news};
+use crate::core::primary::{RawTime, RetryerEvent, RevokerEvent, SortedEffects, sort_effects};
 use crate::shell::history::{History, OutageReporter, Recording};
 use crate::shell::metrics::Counters;
 use crate::shell::options::table::LockSettings;
@@ -25,7 +25,7 @@ use crate::shell::watches::Watches;
 #[derive(Debug)]
 pub struct LockApplication {
     machine: Machine,
-    outlets: EffectSinks,
+    sinks: EffectSinks,
     settings: LockSettings,
     pub(crate) bootstrap: BootstrapPolicy,
     /// Whether we have already logged that the `tokens` setting has no effect.
@@ -43,7 +43,7 @@ pub struct LockApplication {
 
 /// What the ticker and the edge need to know without a visit to the replica thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pulse {
+pub(crate) struct StateSummary {
     /// Set while this member is the active primary.
     pub(crate) serving: Option<Serving>,
     /// The shortest lease of any session. `None` if there are no sessions.
@@ -76,7 +76,7 @@ pub(crate) struct Serving {
 /// The receivers of effects.
 #[derive(Debug)]
 pub(crate) struct EffectSinks {
-    pub(crate) pulse: watch::Sender<Pulse>,
+    pub(crate) state_summary: watch::Sender<StateSummary>,
     pub(crate) revoker: Outlet<RevokerEvent>,
     pub(crate) retryer: Outlet<RetryerEvent>,
     pub(crate) counters: Arc<Counters>,
@@ -92,7 +92,7 @@ impl LockApplication {
         let outages = OutageReporter::new(Arc::clone(&outlets.history), Arc::clone(&outlets.counters));
         LockApplication {
             machine,
-            outlets,
+            sinks: outlets,
             settings,
             bootstrap,
             has_warned_of_tokens: false,
@@ -120,7 +120,8 @@ impl LockApplication {
         level.has_clock_tokens = self.machine.has_clock_tokens();
         level.wants_clock_tokens = self.settings.wants_clock_tokens();
         level.can_upgrade = self.can_upgrade();
-        level.warning = self.outlets.pulse.borrow().serving.and_then(|_| self.machine.clock_problem(majority_time_us));
+        level.warning =
+            self.sinks.state_summary.borrow().serving.and_then(|_| self.machine.clock_problem(majority_time_us));
         level
     }
 
@@ -131,12 +132,12 @@ impl LockApplication {
 
     /// See [`Watches::read`].
     pub(crate) fn read_locks(&mut self, read: &ReadLocks) -> Result<LocksPage, Refusal> {
-        self.outlets.watches.read(&mut self.machine, read)
+        self.sinks.watches.read(&mut self.machine, read)
     }
 
     /// See [`Watches::list`].
     pub(crate) fn list(&mut self, listing: &Listing) -> Result<Listed, Refusal> {
-        self.outlets.watches.list(&mut self.machine, listing)
+        self.sinks.watches.list(&mut self.machine, listing)
     }
 
     /// Number of times this member has become the active primary.
@@ -163,7 +164,7 @@ impl LockApplication {
     /// Passes finished holds, waits and runs to the history, and checks for an outage. `is_following` says whether this
     /// member is keeping up with a primary, and `is_in_contact` is [`rsm::Handle::is_in_contact`].
     pub(crate) fn sample_history(&mut self, is_following: bool, is_in_contact: bool) {
-        let role = if self.outlets.pulse.borrow().serving.is_some() {
+        let role = if self.sinks.state_summary.borrow().serving.is_some() {
             ObservedRole::Primary
         } else if is_following {
             ObservedRole::Backup
@@ -177,13 +178,13 @@ impl LockApplication {
         self.outages.sample(&self.machine, if is_in_contact { role } else { ObservedRole::Behind });
     }
 
-    fn beat(&self, serving: impl FnOnce(Option<Serving>) -> Option<Serving>) {
+    fn publish_summary(&self, serving: impl FnOnce(Option<Serving>) -> Option<Serving>) {
         let shortest_lease = self.machine.shortest_lease();
         let needs_sweep = self.machine.needs_sweep();
         let restore_wait = self.machine.waits_after_restore();
         let is_at_session_limit = self.machine.is_at_session_limit();
-        self.outlets.pulse.send_if_modified(|pulse| {
-            let next = Pulse {
+        self.sinks.state_summary.send_if_modified(|pulse| {
+            let next = StateSummary {
                 serving: serving(pulse.serving),
                 shortest_lease,
                 needs_sweep,
@@ -201,7 +202,7 @@ impl LockApplication {
 
 /// Raises the level of a new or old cluster without waiting for a client, so that an idle cluster reports its final
 /// level and kind of tokens. Any command has that effect, because [`Application::first_command`] precedes it.
-pub(crate) async fn raise_level(handle: Handle, mut pulse: watch::Receiver<Pulse>) {
+pub(crate) async fn raise_level(handle: Handle, mut pulse: watch::Receiver<StateSummary>) {
     while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.revision < level::RESERVATIONS).await.is_ok() {
         if handle.submit(Op::Sweep.encode(), true).await.is_ok() || pulse.changed().await.is_err() {
             return;
@@ -216,7 +217,7 @@ impl StateMachine for LockApplication {
         let faults = self.machine.take_job_faults();
         if !self.is_replaying {
             for (name, fault) in faults {
-                self.outlets.counters.job_fault(&name, fault);
+                self.sinks.counters.job_fault(&name, fault);
             }
         }
         if reply == *MALFORMED {
@@ -255,7 +256,7 @@ impl StateMachine for LockApplication {
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.machine.restore(snapshot)?;
         if let Some(recording) = &mut self.recording {
-            recording.sampler.restored(&mut self.machine);
+            recording.sampler.on_snapshot_installed(&mut self.machine);
         }
         Ok(())
     }
@@ -308,7 +309,7 @@ impl Application for LockApplication {
         self.end_replay(true);
         self.machine.set_serving(true);
         self.terms += 1;
-        let op = self.machine.applied();
+        let op = self.machine.applied_op();
         let sessions = self.machine.session_count();
         let serving = Serving { since: RawTime::now(), term: self.terms, sessions, op };
         tracing::info!(op, sessions, "serving");
@@ -319,11 +320,11 @@ impl Application for LockApplication {
                  expired"
             );
         }
-        self.beat(|_| Some(serving));
+        self.publish_summary(|_| Some(serving));
         self.outages.begin_serving(&self.machine);
         self.sample_history(false, true);
-        self.outlets.watches.begin();
-        self.outlets.revoker.send(RevokerEvent::Serving);
+        self.sinks.watches.begin();
+        self.sinks.revoker.send(RevokerEvent::Serving);
     }
 
     fn stopped_serving(&mut self) {
@@ -331,28 +332,29 @@ impl Application for LockApplication {
         self.sample_history(false, false);
         self.machine.set_serving(false);
         tracing::info!("stopped serving");
-        self.beat(|_| None);
-        self.outlets.watches.end();
-        self.outlets.revoker.send(RevokerEvent::Stopped);
-        self.outlets.retryer.send(RetryerEvent::Stopped);
+        self.publish_summary(|_| None);
+        self.sinks.watches.end();
+        self.sinks.revoker.send(RevokerEvent::Stopped);
+        self.sinks.retryer.send(RetryerEvent::Stopped);
     }
 
     fn executed(&mut self) {
-        let News { revokes, widely_held, has_lost, grants, notices } = news(self.machine.take_effects());
+        let SortedEffects { revokes, widely_held, has_lost_effects: has_lost, grants, notices } =
+            sort_effects(self.machine.take_effects());
         let asked = revokes.len() + widely_held.iter().map(|(_, holders)| holders).sum::<usize>();
         if asked > 0 {
-            self.outlets.counters.revokes(asked);
+            self.sinks.counters.count_revokes(asked);
         }
-        self.outlets.retryer.send_chunked(grants, RetryerEvent::Granted);
-        self.outlets.revoker.send_chunked(notices, RevokerEvent::Notices);
-        self.outlets.revoker.send_chunked(revokes, RevokerEvent::Revokes);
-        self.outlets
+        self.sinks.retryer.send_chunked(grants, RetryerEvent::Granted);
+        self.sinks.revoker.send_chunked(notices, RevokerEvent::Notices);
+        self.sinks.revoker.send_chunked(revokes, RevokerEvent::Revokes);
+        self.sinks
             .revoker
             .send_chunked(widely_held.into_iter().map(|(name, _)| name).collect(), RevokerEvent::WidelyHeld);
         if has_lost {
-            self.outlets.revoker.lose();
+            self.sinks.revoker.report_lost_events();
         }
-        self.outlets.watches.collect(&mut self.machine);
-        self.beat(|serving| serving);
+        self.sinks.watches.collect(&mut self.machine);
+        self.publish_summary(|serving| serving);
     }
 }

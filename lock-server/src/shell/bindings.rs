@@ -24,12 +24,12 @@ pub(crate) struct Bindings<T>(Arc<Mutex<Bound<T>>>);
 struct Bound<T> {
     values: BTreeMap<SessionId, T>,
     /// Number of bindings at the last search.
-    searched: usize,
+    count_at_last_search: usize,
 }
 
 impl<T> Default for Bindings<T> {
     fn default() -> Self {
-        Bindings(Arc::new(Mutex::new(Bound { values: BTreeMap::new(), searched: 0 })))
+        Bindings(Arc::new(Mutex::new(Bound { values: BTreeMap::new(), count_at_last_search: 0 })))
     }
 }
 
@@ -45,7 +45,7 @@ impl<T: Send + 'static> Bindings<T> {
     }
 
     /// Starts a task that removes the bindings of ended sessions, if one is due. Call it after adding bindings.
-    pub(crate) fn tidy(&self, handle: &Handle) {
+    pub(crate) fn prune_if_due(&self, handle: &Handle) {
         if self.is_search_due() {
             drop(tokio::spawn(self.clone().forget_ended(handle.clone())));
         }
@@ -53,9 +53,9 @@ impl<T: Send + 'static> Bindings<T> {
 
     fn is_search_due(&self) -> bool {
         let mut bound = self.0.lock();
-        let is_due = bound.values.len() >= SEARCH_MIN.max(2 * bound.searched);
+        let is_due = bound.values.len() >= SEARCH_MIN.max(2 * bound.count_at_last_search);
         if is_due {
-            bound.searched = bound.values.len();
+            bound.count_at_last_search = bound.values.len();
         }
         is_due
     }
@@ -88,7 +88,7 @@ impl<T: Send + 'static> Bindings<T> {
         for session in ended {
             bound.values.remove(session);
         }
-        bound.searched = bound.values.len();
+        bound.count_at_last_search = bound.values.len();
     }
 }
 

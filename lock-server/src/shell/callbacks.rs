@@ -16,7 +16,7 @@ use crate::shell::metrics::{Callback, Counters};
 /// The route to each session's client.
 #[derive(Debug)]
 pub(crate) struct Callbacks {
-    ways: Bindings<Route>,
+    routes: Bindings<Route>,
     /// Changes when this member stops being the active primary.
     stops: watch::Sender<()>,
     counters: Arc<Counters>,
@@ -31,17 +31,17 @@ struct Route {
 
 impl Callbacks {
     pub(crate) fn new(counters: Arc<Counters>) -> Self {
-        Callbacks { ways: Bindings::default(), stops: watch::Sender::new(()), counters }
+        Callbacks { routes: Bindings::default(), stops: watch::Sender::new(()), counters }
     }
 
     /// Sends the session's notices to this mailbox from now on.
     pub(crate) fn attach(&self, session: SessionId, mailbox: Weak<Mailbox>, renews_rarely: bool) {
-        self.ways.lock().insert(session, Route { mailbox, renews_rarely });
+        self.routes.lock().insert(session, Route { mailbox, renews_rarely });
     }
 
     /// See [`Bindings::tidy`].
-    pub(crate) fn tidy(&self, handle: &rsm::Handle) {
-        self.ways.tidy(handle);
+    pub(crate) fn prune_if_due(&self, handle: &rsm::Handle) {
+        self.routes.prune_if_due(handle);
     }
 
     /// Wakes all calls that are waiting for notices, so that the clients look for the new primary.
@@ -49,7 +49,7 @@ impl Callbacks {
     /// If this member stays primary, the clients stay too, but grant notices may have been lost. An empty list of
     /// notices makes a session check its waits before its next renewal (L11).
     pub(crate) fn on_stopped_serving(&self) {
-        for (&session, way) in self.ways.lock().iter() {
+        for (&session, way) in self.routes.lock().iter() {
             if way.renews_rarely
                 && let Some(mailbox) = way.mailbox.upgrade()
             {
@@ -66,7 +66,7 @@ impl Callbacks {
 
     /// The mailbox of the session's connection, if it has one.
     pub(crate) fn mailbox(&self, session: SessionId) -> Option<Arc<Mailbox>> {
-        self.ways.lock().get(&session)?.mailbox.upgrade()
+        self.routes.lock().get(&session)?.mailbox.upgrade()
     }
 
     /// Calls the client. When the call completes, `ended` receives whether the client fetched the notices. Returns
@@ -78,12 +78,12 @@ impl Callbacks {
         ended: impl FnOnce(bool) + Send + 'static,
     ) -> bool {
         let Some(mailbox) = self.mailbox(session) else {
-            self.counters.callback(Callback::NotConnected);
+            self.counters.count_callback(Callback::NotConnected);
             return false;
         };
         let counters = Arc::clone(&self.counters);
         let ended = move |is_fetched| {
-            counters.callback(if is_fetched { Callback::Acknowledged } else { Callback::Failed });
+            counters.count_callback(if is_fetched { Callback::Acknowledged } else { Callback::Failed });
             ended(is_fetched);
         };
         mailbox.post(SessionNotices { session, notices }, Box::new(ended));

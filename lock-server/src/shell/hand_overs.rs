@@ -108,29 +108,30 @@ async fn first_with_disk_space(candidates: Vec<Slot>, tls: Option<&Tls>) -> Opti
 #[derive(Default)]
 struct Timer {
     /// Number of consecutive checks with a successor.
-    wanted: u32,
+    checks_with_successor: u32,
     attempts: u32,
     /// Number of checks until the next attempt is allowed.
-    pause: u64,
+    checks_until_retry: u64,
     /// Number of consecutive checks without a successor since the pause ended.
-    calm: u64,
+    checks_without_successor: u64,
 }
 
 impl Timer {
     /// Takes the successor that a check found, if any, and returns it if the handover is due.
     fn on_check(&mut self, successor: Option<MemberId>) -> Option<MemberId> {
-        self.wanted = if successor.is_some() { self.wanted.saturating_add(1) } else { 0 };
-        self.pause = self.pause.saturating_sub(1);
-        self.calm = if successor.is_none() && self.pause == 0 { self.calm + 1 } else { 0 };
-        if self.calm >= PAUSE_RESET_CHECKS {
+        self.checks_with_successor = if successor.is_some() { self.checks_with_successor.saturating_add(1) } else { 0 };
+        self.checks_until_retry = self.checks_until_retry.saturating_sub(1);
+        self.checks_without_successor =
+            if successor.is_none() && self.checks_until_retry == 0 { self.checks_without_successor + 1 } else { 0 };
+        if self.checks_without_successor >= PAUSE_RESET_CHECKS {
             self.attempts = 0;
         }
 
         let successor = successor?;
-        if self.wanted < CHECKS_MIN || self.pause > 0 {
+        if self.checks_with_successor < CHECKS_MIN || self.checks_until_retry > 0 {
             return None;
         }
-        self.pause = FIRST_PAUSE_CHECKS.saturating_mul(2_u64.saturating_pow(self.attempts));
+        self.checks_until_retry = FIRST_PAUSE_CHECKS.saturating_mul(2_u64.saturating_pow(self.attempts));
         self.attempts += 1;
         Some(successor)
     }

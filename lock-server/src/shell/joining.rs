@@ -10,11 +10,11 @@ use wire::Endpoint;
 
 use crate::core::joining::may_join;
 use crate::shell::edge::access::Access;
-use crate::shell::options::settings::Admission;
+use crate::shell::options::settings::ResolvedLockSettings;
 use crate::shell::probe::{PROBE_MAX, level, probe};
 
 /// Fails if this member does not belong to a cluster yet, and must not join with its settings.
-pub(crate) async fn check_settings(node: &NodeSettings, admission: &Admission) -> Result<(), StartError> {
+pub(crate) async fn check_settings(node: &NodeSettings, admission: &ResolvedLockSettings) -> Result<(), StartError> {
     if rsm::stored_view(&node.data_dir).is_some() {
         return Ok(());
     }

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::core::primary::{CALL_TIMEOUT, Questions};
 
 /// Is told whether a call's notices were delivered to the client.
-pub(crate) type Ended = Box<dyn FnOnce(bool) + Send>;
+pub(crate) type OnCallEnded = Box<dyn FnOnce(bool) + Send>;
 
 /// Receives a message if the answer to a question is yes.
 type AnswerSender = mpsc::Sender<()>;
@@ -25,7 +25,7 @@ type AnswerSender = mpsc::Sender<()>;
 /// The calls queued for one connection.
 #[derive(Default)]
 pub(crate) struct Mailbox {
-    letters: Mutex<VecDeque<QueuedCall>>,
+    calls: Mutex<VecDeque<QueuedCall>>,
     /// `None` until the client's first fetch, so that no try-acquire waits on a connection that never fetches.
     questions: Mutex<Option<Questions<AnswerSender>>>,
     arrived: Notify,
@@ -33,19 +33,19 @@ pub(crate) struct Mailbox {
 
 struct QueuedCall {
     notices: SessionNotices,
-    posted: Instant,
-    ended: Ended,
+    posted_at: Instant,
+    on_ended: OnCallEnded,
 }
 
 impl Mailbox {
     /// Adds a call, and fails any that the client has not fetched in time.
-    pub(crate) fn post(&self, notices: SessionNotices, ended: Ended) {
-        let mut letters = self.letters.lock();
+    pub(crate) fn post(&self, notices: SessionNotices, ended: OnCallEnded) {
+        let mut letters = self.calls.lock();
         let posted = Instant::now();
-        while let Some(late) = letters.pop_front_if(|letter| posted - letter.posted >= CALL_TIMEOUT) {
-            (late.ended)(false);
+        while let Some(late) = letters.pop_front_if(|letter| posted - letter.posted_at >= CALL_TIMEOUT) {
+            (late.on_ended)(false);
         }
-        letters.push_back(QueuedCall { notices, posted, ended });
+        letters.push_back(QueuedCall { notices, posted_at: posted, on_ended: ended });
         drop(letters);
         self.arrived.notify_one();
     }
@@ -73,24 +73,24 @@ impl Mailbox {
 
     /// Waits until there are notices or questions. The caller may drop this future.
     pub(crate) async fn wait(&self) {
-        while self.unsent_questions() == 0 && self.letters.lock().is_empty() {
+        while self.unsent_questions() == 0 && self.calls.lock().is_empty() {
             self.arrived.notified().await;
         }
     }
 
     /// Whether [`Mailbox::take`] would return more than this number of notices and questions.
     pub(crate) fn has_more_than(&self, most: usize) -> bool {
-        let notices: usize = self.letters.lock().iter().take(most + 1).map(|letter| letter.notices.notices.len()).sum();
+        let notices: usize = self.calls.lock().iter().take(most + 1).map(|letter| letter.notices.notices.len()).sum();
         notices + self.unsent_questions() > most
     }
 
     /// Takes the questions, and the oldest calls, up to a total of less than twice [`NOTICES_MAX`] notices.
     pub(crate) fn take(&self) -> Mail {
         let questions = self.questions.lock().as_mut().map(Questions::send).unwrap_or_default();
-        let mut letters = self.letters.lock();
+        let mut letters = self.calls.lock();
         let mut taken = Vec::new();
         let mut count = 0;
-        while let Some(QueuedCall { notices, ended, .. }) = letters.pop_front_if(|_| count < NOTICES_MAX) {
+        while let Some(QueuedCall { notices, on_ended: ended, .. }) = letters.pop_front_if(|_| count < NOTICES_MAX) {
             count += notices.notices.len();
             taken.push(notices);
             ended(true);
@@ -101,8 +101,8 @@ impl Mailbox {
 
 impl Drop for Mailbox {
     fn drop(&mut self) {
-        for letter in self.letters.get_mut().drain(..) {
-            (letter.ended)(false);
+        for letter in self.calls.get_mut().drain(..) {
+            (letter.on_ended)(false);
         }
     }
 }

@@ -12,7 +12,7 @@ use wire::Tls;
 
 use crate::core::restore::members;
 use crate::core::restore::other_clusters::{Activity, Advice, Answer, RunningMember, removal_blocker};
-use crate::shell::application::Pulse;
+use crate::shell::application::StateSummary;
 use crate::shell::probe::ask_all;
 
 /// Interval at which the awaited members are polled.
@@ -28,7 +28,7 @@ pub(crate) struct OldMembers {
 
 impl OldMembers {
     /// Returns `None` if the cluster is not waiting, or if its wait is counting down.
-    pub(crate) fn awaited(pulse: &Pulse, status: &Status) -> Option<OldMembers> {
+    pub(crate) fn awaited(pulse: &StateSummary, status: &Status) -> Option<OldMembers> {
         let ids = members::awaited(pulse.restore_wait.and(status.view.as_ref())?);
         (!ids.is_empty()).then_some(OldMembers { ids, running: None })
     }
@@ -96,20 +96,20 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
 /// Asks the awaited members whether they are running in another cluster, because the right advice depends on that.
 pub(crate) struct OldMemberWatch {
     handle: Handle,
-    pulse: watch::Receiver<Pulse>,
+    state_summary: watch::Receiver<StateSummary>,
     tls: Option<Tls>,
     /// The last value of [`OldMembers::running`].
     running: Mutex<Option<RunningMember>>,
 }
 
 impl OldMemberWatch {
-    pub(crate) fn new(handle: Handle, pulse: watch::Receiver<Pulse>, tls: Option<Tls>) -> Arc<Self> {
-        Arc::new(OldMemberWatch { handle, pulse, tls, running: Mutex::default() })
+    pub(crate) fn new(handle: Handle, pulse: watch::Receiver<StateSummary>, tls: Option<Tls>) -> Arc<Self> {
+        Arc::new(OldMemberWatch { handle, state_summary: pulse, tls, running: Mutex::default() })
     }
 
     /// Like [`OldMembers::awaited`], using the most recent answers.
     pub(crate) fn last(&self) -> Option<OldMembers> {
-        let pulse = *self.pulse.borrow();
+        let pulse = *self.state_summary.borrow();
         let awaited = OldMembers::awaited(&pulse, &self.handle.status())?;
         Some(OldMembers { running: self.running.lock().clone(), ..awaited })
     }
@@ -123,7 +123,7 @@ impl OldMemberWatch {
 
     /// Like [`OldMembers::awaited`], but fetches new answers.
     pub(crate) async fn ask(&self) -> Option<OldMembers> {
-        let pulse = *self.pulse.borrow();
+        let pulse = *self.state_summary.borrow();
         let status = self.handle.status();
         let awaited = OldMembers::awaited(&pulse, &status)?;
         let view = status.view.clone()?;
@@ -138,7 +138,7 @@ impl OldMemberWatch {
 
     /// Keeps the answers up to date while this member is the primary of a waiting cluster.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut pulse = self.pulse.clone();
+        let mut pulse = self.state_summary.clone();
         while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.restore_wait.is_some()).await.is_ok() {
             self.ask().await;
             tokio::time::sleep(POLL_INTERVAL).await;

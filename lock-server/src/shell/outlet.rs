@@ -71,7 +71,7 @@ impl<E> Outlet<E> {
     }
 
     /// Tells the thread that events were lost.
-    pub(crate) fn lose(&self) {
+    pub(crate) fn report_lost_events(&self) {
         self.shared.lost.store(true, Ordering::Release);
         self.wake();
     }
@@ -141,7 +141,7 @@ mod tests {
         outlet.send_chunked(vec![0; EVENT_MAX_NOTICES * EVENTS_MAX + 1], |some| some);
         assert_eq!(inlet.take(usize::MAX).concat().len(), EVENT_MAX_NOTICES * EVENTS_MAX);
         assert!(inlet.has_lost_events() && !inlet.has_lost_events());
-        outlet.lose();
+        outlet.report_lost_events();
         assert!(inlet.take(9).is_empty() && inlet.has_lost_events(), "the thread wakes up without an event");
     }
 }

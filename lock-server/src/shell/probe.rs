@@ -61,7 +61,13 @@ async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
             );
             let address = address.to_string();
             let cluster = ClusterId(cluster);
-            return Some(Answer { address, cluster, name: None, activity: Activity::Presumed, listed: Vec::new() });
+            return Some(Answer {
+                address,
+                cluster,
+                name: None,
+                activity: Activity::Presumed,
+                view_addresses: Vec::new(),
+            });
         }
         Err(_) => return None,
     };
@@ -73,7 +79,7 @@ async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
         cluster: ClusterId(status.cluster),
         name: Some(name),
         activity,
-        listed,
+        view_addresses: listed,
     })
 }
 

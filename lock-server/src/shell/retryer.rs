@@ -29,7 +29,8 @@ impl Duty for RetryerDuty {
     fn act(&mut self, now: Duration) -> bool {
         let Some(Call { session, number, notices }) = self.core.next_call(now) else { return false };
         let outlet = self.outlet.clone();
-        let ended = move |acknowledged| outlet.send_best_effort(RetryerEvent::Ended { session, number, acknowledged });
+        let ended =
+            move |acknowledged| outlet.send_best_effort(RetryerEvent::CallEnded { session, number, acknowledged });
         if !self.callbacks.notify(session, notices, ended) {
             self.core.not_connected(now, session);
         }

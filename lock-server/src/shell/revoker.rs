@@ -9,7 +9,7 @@ use std::time::Duration;
 use rsm::Handle;
 use tokio::runtime;
 
-use crate::core::primary::{Action, Call, Revoker, RevokerEvent, pages};
+use crate::core::primary::{Action, Call, Revoker, RevokerEvent, read_pages};
 use crate::shell::application::LockApplication;
 use crate::shell::callbacks::Callbacks;
 use crate::shell::duty::Duty;
@@ -45,13 +45,13 @@ impl Duty for RevokerDuty {
                 let look = move |application: &mut LockApplication| {
                     application.machine().outstanding_revokes(after.as_ref(), limit)
                 };
-                self.core.derived(now, self.runtime.block_on(self.handle.visit(look)));
+                self.core.on_derived(now, self.runtime.block_on(self.handle.visit(look)));
             }
-            Action::Look(wanted) => {
+            Action::ReadPages(wanted) => {
                 let asked = wanted.clone();
-                let look = move |application: &mut LockApplication| pages(application.machine(), &asked);
+                let look = move |application: &mut LockApplication| read_pages(application.machine(), &asked);
                 // `None` if the replica thread is too busy, or the member is shutting down.
-                self.core.looked(now, wanted, self.runtime.block_on(self.handle.visit(look)));
+                self.core.on_pages_read(now, wanted, self.runtime.block_on(self.handle.visit(look)));
             }
         }
         true
@@ -66,7 +66,7 @@ impl RevokerDuty {
     fn call(&mut self, call: Call) {
         let outlet = self.outlet.clone();
         let Call { session, number, notices } = call;
-        let ended = move |_| outlet.send_best_effort(RevokerEvent::Ended(session, number));
+        let ended = move |_| outlet.send_best_effort(RevokerEvent::CallEnded(session, number));
         if !self.callbacks.notify(session, notices, ended) {
             self.core.not_connected(session);
         }

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::core::primary::{Retryer, Revoker};
 use crate::shell::address::warn_if_moved;
-use crate::shell::application::{EffectSinks, LockApplication, Pulse, raise_level};
+use crate::shell::application::{EffectSinks, LockApplication, StateSummary, raise_level};
 use crate::shell::backup::Backups;
 use crate::shell::bindings::Bindings;
 use crate::shell::callbacks::Callbacks;
@@ -25,7 +25,7 @@ use crate::shell::history::History;
 use crate::shell::metrics::{BackupFile, Counters, LockFamilies, count_after_replay};
 use crate::shell::old_members::OldMemberWatch;
 use crate::shell::options::metrics_names::ShownNames;
-use crate::shell::options::settings::Admission;
+use crate::shell::options::settings::ResolvedLockSettings;
 use crate::shell::outlet::outlet;
 use crate::shell::program::PROGRAM;
 use crate::shell::retryer::RetryerDuty;
@@ -45,7 +45,12 @@ impl Server {
     /// # Errors
     /// See [`ServeError`].
     pub async fn start(settings: MemberSettings) -> Result<Server, ServeError> {
-        start(settings, Admission { bootstrap: BootstrapPolicy::Automatic, ..Admission::default() }).await.map(Server)
+        start(
+            settings,
+            ResolvedLockSettings { bootstrap: BootstrapPolicy::Automatic, ..ResolvedLockSettings::default() },
+        )
+        .await
+        .map(Server)
     }
 
     /// Returns the bound address, or `None` for a local socket.
@@ -74,8 +79,8 @@ impl Server {
 
 /// Starts a lock server, which has three parts: the application with the lock table, the metrics, and the [`Edge`] that
 /// serves client connections.
-pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
-    let Admission { access, network_threads, history, bootstrap, table } = admission;
+pub(crate) async fn start(settings: MemberSettings, admission: ResolvedLockSettings) -> Result<Member, ServeError> {
+    let ResolvedLockSettings { access, network_threads, history, bootstrap, table } = admission;
     let history = History::start(&settings.node.data_dir, history).map_err(ServeError::Thread)?;
     // The seats limit the number of connections with sessions.
     let seats = Seats::new(table.max_connections.map(usize::from), rsm_service::connections_max());
@@ -86,7 +91,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
 
     // The application runs on the replica thread. It publishes a summary of its state as the pulse, and sends events to
     // the revoker and the retryer, which notify clients of revokes and grants.
-    let (pulse_sender, pulse) = watch::channel(Pulse::default());
+    let (pulse_sender, pulse) = watch::channel(StateSummary::default());
     let (revoker, revoker_inlet) = outlet();
     let (retryer, retryer_inlet) = outlet();
     let counters = Arc::new(Counters::new(ShownNames::new(&table)));
@@ -100,7 +105,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         table,
         bootstrap,
         EffectSinks {
-            pulse: pulse_sender,
+            state_summary: pulse_sender,
             revoker: revoker.clone(),
             retryer: retryer.clone(),
             counters: Arc::clone(&counters),
@@ -115,7 +120,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         counters: Arc::clone(&counters),
         history: Arc::clone(&history),
         jobs: Default::default(),
-        pulse: pulse.clone(),
+        state_summary: pulse.clone(),
         resources: Arc::clone(&resources),
     };
 
@@ -126,7 +131,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         }
         // The member's connection counters include the connections that it forwards. They are filled in here, because
         // they exist only once the member listens.
-        resources.forwarders.own.get_or_init(|| Arc::clone(member.counters()));
+        resources.forwarders.own_counters.get_or_init(|| Arc::clone(member.counters()));
         let handle = member.handle().clone();
         let runtime = runtime::Handle::current();
         let callbacks = Arc::new(Callbacks::new(Arc::clone(&counters)));
@@ -157,7 +162,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         let ticker = TickerTask {
             network,
             handle: handle.clone(),
-            pulse: pulse.clone(),
+            state_summary: pulse.clone(),
             keep_alives: Arc::clone(&keep_alives),
             connections: Arc::clone(member.counters()),
         };
@@ -183,7 +188,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
             connections: Arc::clone(member.counters()),
             members: Arc::clone(member.watch()),
             queries: Semaphore::new(QUERIES_MAX),
-            pulse,
+            state_summary: pulse,
             watches,
             revoker,
             retryer,

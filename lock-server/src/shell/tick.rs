@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::core::machine::Op;
 use crate::core::primary::{RawTime, Renewal, Renewals, SWEEP_PAUSE, Ticker, answers, notices_of};
-use crate::shell::application::{LockApplication, Pulse, Serving};
+use crate::shell::application::{LockApplication, Serving, StateSummary};
 use crate::shell::old_members::OldMembers;
 
 /// Minimum and maximum number of runtime turns before a tick is closed. In each turn, connections are read and handlers
@@ -49,13 +49,13 @@ pub(crate) struct KeepAlives {
     core: Mutex<Ticker<Sender>>,
     arrived: Notify,
     /// Number of requests, of any kind, whose handlers have started.
-    heard: AtomicU64,
+    request_count: AtomicU64,
 }
 
 impl KeepAlives {
     /// Counts a request of any kind.
-    pub(crate) fn hear(&self) {
-        self.heard.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_request(&self) {
+        self.request_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Called when a new connection has proved that it owns this session.
@@ -78,7 +78,7 @@ impl KeepAlives {
 pub(crate) struct TickerTask {
     pub(crate) network: NetworkThreads,
     pub(crate) handle: Handle,
-    pub(crate) pulse: watch::Receiver<Pulse>,
+    pub(crate) state_summary: watch::Receiver<StateSummary>,
     pub(crate) keep_alives: Arc<KeepAlives>,
     pub(crate) connections: Arc<ConnectionCounters>,
 }
@@ -97,14 +97,14 @@ impl TickerTask {
             // A restored cluster opens no sessions for `restore_wait` of service time, so that the old cluster's leases
             // expire first. This countdown is paused while members that have not joined could still run the old
             // cluster. The task then acts as if this member were not the active primary.
-            let pulse = *self.pulse.borrow_and_update();
+            let pulse = *self.state_summary.borrow_and_update();
             let has_restore_wait = pulse.restore_wait.is_some();
             let stands_still = has_restore_wait && OldMembers::awaited(&pulse, &status.borrow_and_update()).is_some();
             let serving = if stands_still { None } else { pulse.serving };
 
             match serving {
                 // Reject on every pass, because more keep-alives can arrive.
-                None => self.refuse_keep_alives(),
+                None => self.reject_keep_alives(),
                 Some(new) if serving != term => {
                     let now = start.elapsed();
                     // `new.since` can be earlier than the end of the pause. Counting from there would deduct the pause
@@ -120,7 +120,7 @@ impl TickerTask {
             let due = self.keep_alives.core.lock().due(start.elapsed(), pulse.shortest_lease, RawTime::now);
             let is_due = tokio::select! {
                 () = sleep_until(start, due) => true,
-                changed = self.pulse.changed() => match changed {
+                changed = self.state_summary.changed() => match changed {
                     Ok(()) => false,
                     Err(_) => return,
                 },
@@ -141,7 +141,7 @@ impl TickerTask {
     }
 
     /// Ends the ticker's term, if it has one. The waiting clients are rejected, and look for the new primary.
-    fn refuse_keep_alives(&self) {
+    fn reject_keep_alives(&self) {
         let refused = self.keep_alives.core.lock().end();
         let refusal = not_serving(&self.handle);
         answer(refused.into_iter().map(|who| (who, Err(refusal.clone()))));
@@ -149,10 +149,10 @@ impl TickerTask {
 
     /// Lets other tasks read connections and handle requests, until no new requests arrive.
     async fn read_pending_requests(&self) {
-        let mut before = self.keep_alives.heard.load(Ordering::Relaxed);
+        let mut before = self.keep_alives.request_count.load(Ordering::Relaxed);
         for turn in 1..=*TURNS.end() {
             self.network.turn().await;
-            let count = self.keep_alives.heard.load(Ordering::Relaxed);
+            let count = self.keep_alives.request_count.load(Ordering::Relaxed);
             if turn >= *TURNS.start() && count == before {
                 return;
             }
@@ -167,12 +167,12 @@ impl TickerTask {
         while let Some(op) = next {
             match self.handle.submit(op.encode(), true).await {
                 Ok(reply) => {
-                    let (renewals, op) = core().executed(&reply);
+                    let (renewals, op) = core().on_executed(&reply);
                     next = op;
                     self.answer_renewals(renewals).await;
                 }
                 Err(rejection) => {
-                    let refused = core().rejected(rejection);
+                    let refused = core().on_rejected(rejection);
                     return answer(refused.into_iter().map(|(who, refusal)| (who, Err(refusal))));
                 }
             }
@@ -225,7 +225,7 @@ impl TickerTask {
 }
 
 /// Submits sweeps, one op at a time, while they are needed and this member is the active primary.
-pub(crate) async fn sweep(handle: Handle, mut pulse: watch::Receiver<Pulse>) {
+pub(crate) async fn sweep(handle: Handle, mut pulse: watch::Receiver<StateSummary>) {
     while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.needs_sweep).await.is_ok() {
         if handle.submit(Op::Sweep.encode(), false).await.is_err() {
             tokio::time::sleep(SWEEP_PAUSE).await;

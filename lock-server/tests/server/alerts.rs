@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::cluster::metrics::{get, started, wait_for};
+use crate::cluster::metrics::{get, start_with_metrics, wait_for};
 use crate::cluster::{directory, run};
 
 const ALERTS: &str = include_str!("../../../contrib/prometheus/alerts.yaml");
@@ -102,7 +102,7 @@ fn dashboard_queries_are_valid_and_show_a_down_cluster_as_not_serving() {
 #[test]
 fn the_alerts_and_the_dashboard_use_only_metrics_that_members_report() {
     run(async {
-        let (_cluster, ports) = started(1).await;
+        let (_cluster, ports) = start_with_metrics(1).await;
         wait_for(ports[0], "plumeria_terms_total", |_| true).await;
         let (_, page) = get(ports[0], "/metrics").await;
         let words = [ALERTS, DASHBOARD].map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
@@ -119,7 +119,7 @@ fn the_alerts_and_the_dashboard_use_only_metrics_that_members_report() {
 #[test]
 fn a_killed_member_is_reported_as_unreachable_until_it_returns() {
     run(async {
-        let (mut cluster, ports) = started(3).await;
+        let (mut cluster, ports) = start_with_metrics(3).await;
         let primary = cluster.primary().await;
         let killed = primary % 3 + 1;
         let port = ports[primary - 1];

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use test_cluster::wait::found;
+use test_cluster::wait::until_some;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cluster::metrics::{get, watched};
@@ -19,7 +19,7 @@ const LONG: Duration = Duration::from_secs(60);
 async fn with_break_points() -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::stopped(3);
     let controls: Vec<_> = free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    for (extra, control) in cluster.extra.iter_mut().zip(&controls) {
+    for (extra, control) in cluster.extra_arguments.iter_mut().zip(&controls) {
         *extra = vec!["--test-control".into(), control.clone()];
     }
     for id in 1..=3 {
@@ -84,14 +84,14 @@ fn a_member_with_a_stuck_replica_thread_is_not_ready_and_holds_its_answers_until
     run(async {
         let (mut cluster, ports) = watched(1);
         let control = format!("127.0.0.1:{}", free_ports(1)[0]);
-        cluster.extra[0].extend(["--test-control".into(), control.clone()]);
+        cluster.extra_arguments[0].extend(["--test-control".into(), control.clone()]);
         cluster.spawn(1);
         let client = Client::open(&cluster, LONG).await;
         let readiness = async |wanted| Some(get(ports[0], "/readyz").await).filter(|(status, _)| status == wanted);
-        found("a ready member", async || readiness("200").await).await;
+        until_some("a ready member", async || readiness("200").await).await;
 
         assert_eq!(send(&control, "arm stuck"), "ok");
-        let (_, line) = found("a member that is not ready", async || readiness("503").await).await;
+        let (_, line) = until_some("a member that is not ready", async || readiness("503").await).await;
         assert!(line.contains("has been stuck for"), "{line}");
         assert_eq!(get(ports[0], "/healthz").await.0, "200");
         let status = tokio::spawn(async move { client.service.status(context()).await });
@@ -103,7 +103,7 @@ fn a_member_with_a_stuck_replica_thread_is_not_ready_and_holds_its_answers_until
 
         assert_eq!(send(&control, "clear"), "ok");
         call(async { status.await.expect("no panic") }).await.expect("the connection has stayed open");
-        found("a ready member", async || readiness("200").await).await;
+        until_some("a ready member", async || readiness("200").await).await;
     });
 }
 
@@ -111,11 +111,11 @@ fn a_member_with_a_stuck_replica_thread_is_not_ready_and_holds_its_answers_until
 async fn stuck_member() -> Cluster {
     let (mut cluster, ports) = watched(1);
     let control = format!("127.0.0.1:{}", free_ports(1)[0]);
-    cluster.extra[0].extend(["--test-control".into(), control.clone()]);
+    cluster.extra_arguments[0].extend(["--test-control".into(), control.clone()]);
     cluster.spawn(1);
     cluster.primary().await;
     assert_eq!(send(&control, "arm stuck"), "ok");
-    found("a stuck member", async || get(ports[0], "/readyz").await.1.contains("stuck").then_some(())).await;
+    until_some("a stuck member", async || get(ports[0], "/readyz").await.1.contains("stuck").then_some(())).await;
     cluster
 }
 
@@ -154,12 +154,12 @@ fn a_primary_that_was_replaced_while_it_was_stuck_attaches_no_session() {
         assert_eq!(send(&controls[former - 1], "arm stuck"), "ok");
         // A stuck member does not answer at all.
         let answer = || tokio::time::timeout(Duration::from_secs(1), client.service.status(context()));
-        found("a stuck member", async || answer().await.err()).await;
+        until_some("a stuck member", async || answer().await.err()).await;
 
         let proof = SessionProof { session: client.session, nonce: client.nonce };
         let resume = async {
             let successor = async || cluster.status(former % 3 + 1).await?.view;
-            found("a successor", async || successor().await.filter(|view| view.primary != former as u64)).await;
+            until_some("a successor", async || successor().await.filter(|view| view.primary != former as u64)).await;
             assert!(answer().await.is_err(), "it is still stuck, and has read the attach");
             assert_eq!(send(&controls[former - 1], "clear"), "ok");
         };
@@ -174,7 +174,7 @@ fn a_backup_disconnected_from_its_primary_does_not_redirect_clients_to_it() {
         let (mut cluster, controls) = with_break_points().await;
         let primary = cluster.primary().await;
         let backup = primary % 3 + 1;
-        found("a backup that serves", async || cluster.status(backup).await.filter(|status| status.serving)).await;
+        until_some("a backup that serves", async || cluster.status(backup).await.filter(|status| status.serving)).await;
         let spare = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
 
         // The attach arrives before the replica has learned that the primary is gone.

@@ -113,7 +113,7 @@ fn tokens_follow_a_clock_jump_on_a_majority_but_not_on_one_member() {
         }
         let before_us = now_us() + 3600 * SECOND_US;
         assert!(token(&client.acquire("b").await).0 > before_us - LAG_MAX_US);
-        while !(1..=3).any(|id| hosts.cluster.logged(id).contains("the wall clock has jumped ahead")) {
+        while !(1..=3).any(|id| hosts.cluster.read_log(id).contains("the wall clock has jumped ahead")) {
             tokio::time::sleep(POLL).await;
         }
     });
@@ -144,7 +144,7 @@ fn a_primary_ten_minutes_behind_blocks_no_job_reports_itself_and_hands_over_once
         let metric = format!("plumeria_clock_difference_seconds{{member=\"{wrong}\"}}");
         wait_for(port, &metric, |seconds| (-600.0..-590.0).contains(&seconds)).await;
         for id in (1..=3).filter(|id| !stepped.contains(id)) {
-            assert!(!hosts.cluster.logged(id).contains("handing over, because"));
+            assert!(!hosts.cluster.read_log(id).contains("handing over, because"));
         }
     });
 }

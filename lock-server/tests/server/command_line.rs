@@ -255,7 +255,7 @@ fn an_existing_directory_that_all_users_can_read_gives_a_warning() {
             cluster.spawn(1);
             cluster.primary().await;
             cluster.terminate(1);
-            assert_eq!(cluster.logged(1).contains("run: chmod -R o= "), is_public, "{mode:o}");
+            assert_eq!(cluster.read_log(1).contains("run: chmod -R o= "), is_public, "{mode:o}");
         }
     });
 }
@@ -319,7 +319,7 @@ fn a_member_that_is_waiting_to_start_survives_a_reload() {
         std::fs::create_dir_all(cluster.data_dir(1)).expect("created");
         std::fs::write(cluster.data_dir(1).join("replaced"), "another cluster").expect("written");
         cluster.spawn(1);
-        test_cluster::wait::until("the member waits", || cluster.logged(1).contains("stays stopped")).await;
+        test_cluster::wait::until("the member waits", || cluster.read_log(1).contains("stays stopped")).await;
         signal(cluster.pid(1), Signal::HUP);
         assert_eq!(cluster.terminate(1).code(), Some(0));
     });
@@ -332,7 +332,7 @@ fn an_unusable_store_gives_a_one_line_error() {
         let mut client = Client::open(&cluster, Duration::from_secs(60)).await;
         token(&client.acquire("a-name-to-find").await);
         let listen = format!("127.0.0.1:{}", free_ports(1)[0]);
-        cluster.extra[0] = vec!["--listen".into(), listen];
+        cluster.extra_arguments[0] = vec!["--listen".into(), listen];
         let line = member_error(&cluster, 1);
         assert!(line.contains("in use by process") && line.contains("stop that process first"), "{line}");
 

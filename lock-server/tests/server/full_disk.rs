@@ -46,7 +46,7 @@ fn a_preferred_member_with_a_full_disk_is_skipped_until_it_has_room() {
         let filler = format!("/proc/{}/root{}/filler", member.0.id(), disk.display());
         io::copy(&mut io::repeat(1).take(DISK_BYTES), &mut File::create(&filler).expect("created")).expect_err("full");
         crate::health::fill(&client).await;
-        while !cluster.logged(2).contains("no room for a snapshot") {
+        while !cluster.read_log(2).contains("no room for a snapshot") {
             tokio::time::sleep(POLL).await;
         }
         let line = member_1_handover_log(&mut cluster, "2,3").await;
@@ -62,10 +62,10 @@ fn a_preferred_member_with_a_full_disk_is_skipped_until_it_has_room() {
 async fn member_1_handover_log(cluster: &mut Cluster, preferred: &str) -> String {
     cluster.terminate(1);
     fs::remove_file(cluster.log(1)).expect("removed");
-    cluster.extra[0] = vec![format!("--preferred-primaries={preferred}")];
+    cluster.extra_arguments[0] = vec![format!("--preferred-primaries={preferred}")];
     cluster.spawn(1);
     loop {
-        if let Some(line) = cluster.logged(1).lines().find(|line| line.contains("handing over, because")) {
+        if let Some(line) = cluster.read_log(1).lines().find(|line| line.contains("handing over, because")) {
             return line.to_owned();
         }
         let primary = cluster.primary().await;

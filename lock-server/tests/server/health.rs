@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use lock_protocol::{Request, RequestNumber, SUBMISSION_MAX_REQUESTS, Submission};
 use lock_server::certificates::{Authority, Holder};
 
-use crate::cluster::metrics::{get, sample, started, try_get, wait_for, watched};
+use crate::cluster::metrics::{get, sample, start_with_metrics, try_get, wait_for, watched};
 use crate::cluster::{Client, DEADLINE, acquire, call, context, lock_server, run};
 
 const LONG: Duration = Duration::from_secs(3600);
@@ -37,7 +37,7 @@ pub(crate) async fn fill(client: &Client) {
 #[test]
 fn a_member_that_missed_ops_or_lost_its_directory_is_ready_only_when_it_has_the_data() {
     run(async {
-        let (mut cluster, ports) = started(3).await;
+        let (mut cluster, ports) = start_with_metrics(3).await;
         let primary = cluster.primary().await;
         let away = primary % 3 + 1;
         readiness(ports[away - 1], "200").await;
@@ -73,16 +73,16 @@ fn a_member_warns_before_its_certificate_expires_and_is_not_ready_until_it_is_re
             end.duration_since(SystemTime::UNIX_EPOCH).expect("after 1970").as_secs() as f64
         };
         let flags = ["ca", "key", "cert"].map(|name| format!("--tls-{name}={}", dir.join(name).display()));
-        cluster.extra[0].extend(flags);
+        cluster.extra_arguments[0].extend(flags);
         install(LONG * 48);
         cluster.spawn(1);
         readiness(ports[0], "200").await;
-        assert!(!cluster.logged(1).contains("this member's certificate"));
+        assert!(!cluster.read_log(1).contains("this member's certificate"));
 
         let end = install(Duration::from_secs(8));
         let line = readiness(ports[0], "503").await;
         assert!(line.contains("this member's certificate expired"), "{line}");
-        assert!(cluster.logged(1).contains("this member's certificate expires at"));
+        assert!(cluster.read_log(1).contains("this member's certificate expires at"));
         let (_, page) = get(ports[0], "/metrics").await;
         assert_eq!(sample(&page, "plumeria_certificate_validity_seconds{limit=\"end\"}"), Some(end));
         assert_eq!(sample(&page, "plumeria_ready"), Some(0.0));
@@ -113,7 +113,7 @@ fn a_restored_cluster_reports_that_it_opens_no_sessions_until_it_does() {
 #[test]
 fn the_oldest_revoke_ages_while_other_locks_are_granted() {
     run(async {
-        let (cluster, ports) = started(1).await;
+        let (cluster, ports) = start_with_metrics(1).await;
         let mut holder = Client::open(&cluster, LONG).await;
         let mut waiter = Client::open(&cluster, LONG).await;
         let held = crate::cluster::token(&holder.acquire("stuck").await);

@@ -51,12 +51,12 @@ fn a_member_listens_on_each_local_address_of_its_name_and_logs_them() {
         let mut cluster = Launcher::<WithOwnHosts>::stopped(1);
         let ports = free_ports(3);
         for (flag, port) in ["listen", "forward-listen", "metrics-listen"].iter().zip(&ports) {
-            cluster.extra[0].push(format!("--{flag}=db-1:{port}"));
+            cluster.extra_arguments[0].push(format!("--{flag}=db-1:{port}"));
         }
         cluster.environment.push(("HOSTS".into(), LOOPBACK.into()));
         cluster.spawn(1);
-        until("the member serves", || cluster.logged(1).contains("serving on")).await;
-        let log = cluster.logged(1);
+        until("the member serves", || cluster.read_log(1).contains("serving on")).await;
+        let log = cluster.read_log(1);
         let at_port = |port| ["[::1]", "127.0.0.1", "127.0.0.2"].map(|host| format!("{host}:{port}"));
         let addresses: Vec<String> = ports.iter().flat_map(at_port).collect();
         for address in &addresses {
@@ -78,9 +78,9 @@ fn a_member_skips_an_address_of_its_name_that_the_host_does_not_have() {
         let mut cluster = Launcher::<WithOwnHosts>::stopped(1);
         cluster.program = own_network;
         cluster.environment.push(("HOSTS".into(), "192.0.2.1 db-1\n127.0.0.1 db-1\n".into()));
-        cluster.extra[0].push("--listen=db-1:7101".into());
+        cluster.extra_arguments[0].push("--listen=db-1:7101".into());
         cluster.spawn(1);
-        until("the member serves", || cluster.logged(1).contains("serving on")).await;
-        assert!(cluster.logged(1).contains("listening on 127.0.0.1:7101 for db-1:7101"));
+        until("the member serves", || cluster.read_log(1).contains("serving on")).await;
+        assert!(cluster.read_log(1).contains("listening on 127.0.0.1:7101 for db-1:7101"));
     });
 }

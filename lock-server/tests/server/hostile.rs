@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::metrics::{started, wait_for};
+use crate::cluster::metrics::{start_with_metrics, wait_for};
 use crate::cluster::{Client, Cluster, DEADLINE, context, run, token};
 use futures::SinkExt;
 use lock_protocol::{LockServiceRequest, LockServiceResponse, Outcome, Query};
@@ -55,7 +55,7 @@ fn rejection_metric(reason: &str) -> String {
 #[test]
 fn garbage_and_frames_above_the_limit_end_the_connection_and_are_counted() {
     run(async {
-        let (cluster, ports) = started(1).await;
+        let (cluster, ports) = start_with_metrics(1).await;
         let mut other = Client::open(&cluster, LEASE).await;
         let mut before = 0.0;
         for (round, garbage) in
@@ -101,7 +101,7 @@ fn garbage_and_frames_above_the_limit_end_the_connection_and_are_counted() {
 #[test]
 fn a_hello_that_arrives_byte_by_byte_is_refused() {
     run(async {
-        let (cluster, ports) = started(1).await;
+        let (cluster, ports) = start_with_metrics(1).await;
         let mut other = Client::open(&cluster, LEASE).await;
         let mut slow = plain(&cluster).await;
         let began = Instant::now();
@@ -123,7 +123,7 @@ fn a_hello_that_arrives_byte_by_byte_is_refused() {
 #[test]
 fn a_client_that_never_reads_its_answers_is_disconnected_and_counted() {
     run(async {
-        let (cluster, ports) = started(1).await;
+        let (cluster, ports) = start_with_metrics(1).await;
         let mut other = Client::open(&cluster, LEASE).await;
         for lock in 0..150 {
             token(&other.acquire(&format!("{lock:03}{}", "x".repeat(200))).await);

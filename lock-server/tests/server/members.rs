@@ -82,7 +82,7 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
         let removed = (1..=3).find(|id| *id != primary).expect("there are three");
         change(&cluster, MemberChange::Remove { member: removed as u64 }).await.expect("it is removed");
         assert_eq!(wait_for_exit(&mut cluster, removed).await.code(), Some(2), "systemd must not restart it");
-        assert!(cluster.logged(removed).contains(&format!("{removed} cannot continue")));
+        assert!(cluster.read_log(removed).contains(&format!("{removed} cannot continue")));
         cluster.spawn(removed);
         assert_eq!(wait_for_exit(&mut cluster, removed).await.code(), Some(2), "it ends at each start");
 
@@ -132,11 +132,11 @@ fn a_member_restarted_at_another_address_logs_one_line_suggesting_members_replac
         cluster.spawn(moved);
         let warning = format!("the cluster knows member {moved} at {old}, but its configuration says {new}");
         let started = Instant::now();
-        while !cluster.logged(moved).contains(&warning) {
-            assert!(started.elapsed() < DEADLINE, "{}", cluster.logged(moved));
+        while !cluster.read_log(moved).contains(&warning) {
+            assert!(started.elapsed() < DEADLINE, "{}", cluster.read_log(moved));
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let log = cluster.logged(moved);
+        let log = cluster.read_log(moved);
         let lines: Vec<&str> = log.lines().filter(|line| line.contains("members replace")).collect();
         assert_matches!(lines[..], [line] if line.contains(&format!("members replace {moved} {new}")), "{lines:?}");
     });
@@ -165,8 +165,8 @@ fn a_successor_with_the_old_list_uses_the_new_address_and_the_replaced_member_st
 
         cluster.spawn(3);
         assert_eq!(wait_for_exit(&mut cluster, 3).await.code(), Some(2));
-        assert!(cluster.logged(3).contains("it was replaced"));
-        let log = cluster.logged(4);
+        assert!(cluster.read_log(3).contains("it was replaced"));
+        let log = cluster.read_log(4);
         assert!(log.contains(&format!("put 3={new} in")) && !log.contains("members replace"), "{log}");
     });
 }
@@ -180,14 +180,14 @@ fn an_empty_member_joins_with_another_durability_only_if_the_operator_names_the_
         for id in [3, 2, 1] {
             cluster.terminate(id);
             std::fs::remove_dir_all(cluster.data_dir(id)).expect("removed");
-            cluster.extra[id - 1].push("--durability=epoch-ss".into());
+            cluster.extra_arguments[id - 1].push("--durability=epoch-ss".into());
             if id == 3 {
                 cluster.primary().await;
                 cluster.spawn(id);
                 assert_eq!(wait_for_exit(&mut cluster, id).await.code(), Some(2));
-                assert!(cluster.logged(id).contains("the primary's is nvm") && !cluster.data_dir(id).exists());
+                assert!(cluster.read_log(id).contains("the primary's is nvm") && !cluster.data_dir(id).exists());
             }
-            cluster.extra[id - 1].push("--previous-durability=nvm".into());
+            cluster.extra_arguments[id - 1].push("--previous-durability=nvm".into());
             cluster.spawn(id);
             wait_for_status(&cluster, id, |status| status.role != Role::Unlisted && in_sync(&[1, 2, 3])(status)).await;
         }

@@ -11,7 +11,7 @@ use lock_protocol::{
 use rustix::process::Signal;
 
 use crate::cluster::metrics::{get, sample, try_get, wait_for, watched};
-use crate::cluster::secured::{Client, Secured};
+use crate::cluster::secured::{Client, TlsCluster};
 use crate::cluster::{DEADLINE, call, context, run, signal, token};
 
 const TEAM: &str = "spiffe://example.org/team";
@@ -20,15 +20,15 @@ const RULES: &str = "[[rule]]\nclient = '*'\nprefix = 'team/'\nmay = ['acquire',
 /// Lets the metrics show the team's jobs and its identity.
 const SHOW_TEAM: &str = "--metrics-prefixes=team/,spiffe://example.org/";
 
-async fn start(count: usize, flags: &[&str]) -> (Secured, Vec<u16>, Client) {
+async fn start(count: usize, flags: &[&str]) -> (TlsCluster, Vec<u16>, Client) {
     let (mut cluster, ports) = watched(count);
     let rules = cluster.dir.path().join("rules.toml");
     fs::write(&rules, RULES).expect("written");
-    for extra in &mut cluster.extra {
+    for extra in &mut cluster.extra_arguments {
         extra.push(format!("--access-rules={}", rules.display()));
         extra.extend(flags.iter().map(ToString::to_string));
     }
-    let secured = Secured::start(cluster);
+    let secured = TlsCluster::start(cluster);
     for port in &ports {
         wait_until_ready(*port).await;
     }
@@ -200,7 +200,7 @@ fn a_restarted_primary_or_backup_counts_only_new_events() {
 fn a_paused_single_member_reports_the_outage_of_its_idle_cluster_even_without_a_history() {
     run(async {
         let (mut cluster, ports) = watched(1);
-        cluster.extra[0].push("--history-mib=0".into());
+        cluster.extra_arguments[0].push("--history-mib=0".into());
         cluster.spawn(1);
         cluster.primary().await;
         signal(cluster.pid(1), Signal::STOP);

@@ -129,7 +129,7 @@ fn has(attributes: &[(String, String)], key: &str, value: &str) -> bool {
 async fn start_exporting_member(address: &str, variables: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::stopped(1);
     cluster.environment.extend(variables.iter().map(|(name, value)| (name.to_string(), value.to_string())));
-    cluster.extra[0].extend(["--otlp-endpoint".into(), format!("http://{address}")]);
+    cluster.extra_arguments[0].extend(["--otlp-endpoint".into(), format!("http://{address}")]);
     cluster.environment.push(("OTEL_BSP_SCHEDULE_DELAY".into(), "50".into()));
     cluster.spawn(1);
     cluster.primary().await;
@@ -224,7 +224,7 @@ fn a_collector_configured_only_by_a_variable_is_reported() {
         cluster.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT".into(), collector(&["200 OK"]).0));
         cluster.spawn(1);
         cluster.primary().await;
-        let log = cluster.logged(1);
+        let log = cluster.read_log(1);
         assert!(log.contains("ignoring OTEL_EXPORTER_OTLP_ENDPOINT: spans are sent only to"), "{log}");
     });
 }
@@ -258,7 +258,7 @@ fn a_span_queue_too_large_for_memory_is_reported_and_the_member_still_serves() {
         let (address, bodies) = collector(&["200 OK"]);
         let cluster = start_exporting_member(&address, &[("OTEL_BSP_MAX_QUEUE_SIZE", "99999999999999")]).await;
         bodies.recv_timeout(DEADLINE).expect("an export");
-        let log = cluster.logged(1);
+        let log = cluster.read_log(1);
         assert!(log.contains("ignoring OTEL_BSP_MAX_QUEUE_SIZE="), "{log}");
     });
 }
@@ -270,7 +270,7 @@ fn invalid_span_and_log_variables_are_reported_and_the_member_still_serves() {
         let variables =
             [("OTEL_TRACES_SAMPLER", "traceidratio"), ("OTEL_TRACES_SAMPLER_ARG", "1%"), ("RUST_LOG", "info;x")];
         let cluster = start_exporting_member(&address, &variables).await;
-        let log = cluster.logged(1);
+        let log = cluster.read_log(1);
         for expected in [
             "ignoring OTEL_TRACES_SAMPLER_ARG='1%': it must be a number from 0 to 1",
             "ignoring RUST_LOG, because 'info;x' contains ';' (character 5)",

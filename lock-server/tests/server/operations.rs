@@ -4,7 +4,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::{Duration, Instant};
 
-use crate::cluster::metrics::{ask, get, sample, started, try_get, wait_for, watched};
+use crate::cluster::metrics::{ask, get, sample, start_with_metrics, try_get, wait_for, watched};
 use crate::cluster::{Client, Cluster, DEADLINE, run, signal, token};
 use rustix::process::Signal;
 use test_cluster::wait::until;
@@ -44,14 +44,14 @@ fn a_pause_shows_up_in_the_election_timeout_metric_and_the_log() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         wait_for(ports[0], "plumeria_patience_seconds", |value| value > 0.5).await;
-        until("the log has the line", || cluster.logged(1).contains("raised the election timeout")).await;
+        until("the log has the line", || cluster.read_log(1).contains("raised the election timeout")).await;
     });
 }
 
 #[test]
 fn metrics_count_waits_grants_and_revokes() {
     run(async {
-        let (cluster, ports) = started(1).await;
+        let (cluster, ports) = start_with_metrics(1).await;
         let lease = Duration::from_secs(60);
         let mut holder = Client::open_attached(&cluster, lease).await;
         let mut waiter = Client::open(&cluster, lease).await;
@@ -100,7 +100,7 @@ fn metrics_count_waits_grants_and_revokes() {
 #[test]
 fn metrics_show_the_role_the_view_and_the_lag_of_each_member() {
     run(async {
-        let (_cluster, ports) = started(3).await;
+        let (_cluster, ports) = start_with_metrics(3).await;
         let started = Instant::now();
         loop {
             let mut pages = Vec::new();
@@ -138,7 +138,7 @@ fn the_guide_lists_exactly_the_exported_metrics() {
         })
         .collect();
     run(async {
-        let (_cluster, ports) = started(1).await;
+        let (_cluster, ports) = start_with_metrics(1).await;
         // A busy member omits its lock table metrics.
         wait_for(ports[0], "plumeria_terms_total", |_| true).await;
         let (_, page) = get(ports[0], "/metrics").await;
@@ -183,7 +183,7 @@ fn a_member_without_a_majority_is_alive_but_not_ready() {
 #[test]
 fn invalid_and_stalled_metrics_requests_do_not_disturb_the_member() {
     run(async {
-        let (cluster, ports) = started(1).await;
+        let (cluster, ports) = start_with_metrics(1).await;
         for (request, expected) in [
             (&b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n"[..], "HTTP/1.1 404 "),
             (b"POST /metrics HTTP/1.1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", "HTTP/1.1 405 "),
@@ -209,7 +209,7 @@ fn invalid_and_stalled_metrics_requests_do_not_disturb_the_member() {
 #[test]
 fn refused_connections_are_counted_by_reason() {
     run(async {
-        let (cluster, ports) = started(1).await;
+        let (cluster, ports) = start_with_metrics(1).await;
         let port: u16 =
             cluster.endpoints[0].to_string().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
         // Longer than a hello, so that the member rejects it immediately.
@@ -289,7 +289,7 @@ fn a_new_member_logs_one_line_that_says_where_it_serves() {
         cluster.spawn(1);
         let started = Instant::now();
         let log = loop {
-            let log = cluster.logged(1);
+            let log = cluster.read_log(1);
             if log.contains("serving on") {
                 break log;
             }
@@ -312,7 +312,7 @@ fn a_restarted_member_logs_how_much_it_replayed_and_skipped() {
             cluster.primary().await;
             assert!(cluster.terminate(1).success());
         }
-        let log = cluster.logged(1);
+        let log = cluster.read_log(1);
         let reports: Vec<_> = log.lines().filter(|line| line.contains("store opened")).collect();
         assert_eq!(reports.len(), 1, "{log}");
         assert!(reports[0].contains(" replayed_entries=") && reports[0].contains(" skipped_bytes="), "{log}");
@@ -323,11 +323,11 @@ fn a_restarted_member_logs_how_much_it_replayed_and_skipped() {
 fn a_json_log_has_one_object_per_line_with_view_and_op() {
     run(async {
         let mut cluster = Cluster::stopped(1);
-        cluster.extra[0].extend(["--log-format".into(), "json".into()]);
+        cluster.extra_arguments[0].extend(["--log-format".into(), "json".into()]);
         cluster.spawn(1);
         cluster.primary().await;
         assert!(cluster.terminate(1).success());
-        let log = cluster.logged(1);
+        let log = cluster.read_log(1);
         let lines: Vec<serde_json::Value> = log
             .lines()
             .map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}")))

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::metrics::{ask, started, try_get, watched};
+use crate::cluster::metrics::{ask, start_with_metrics, try_get, watched};
 use crate::cluster::{Client, DEADLINE, name, run};
 use lock_protocol::{Command, LOCK_SET_MAX, LockSet, Mode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,7 +20,7 @@ async fn read_head(connection: &mut TcpStream) -> String {
 #[test]
 fn head_requests_on_one_connection_are_answered_like_get_without_a_body() {
     run(async {
-        let (_cluster, ports) = started(1).await;
+        let (_cluster, ports) = start_with_metrics(1).await;
         let (_, body) = try_get(ports[0], "/healthz").await.expect("an answer");
         let mut connection = TcpStream::connect(("127.0.0.1", ports[0])).await.expect("connected");
         for _ in 0..3 {
@@ -35,7 +35,7 @@ fn head_requests_on_one_connection_are_answered_like_get_without_a_body() {
 #[test]
 fn an_http_1_0_client_that_half_closes_still_gets_its_response() {
     run(async {
-        let (_cluster, ports) = started(1).await;
+        let (_cluster, ports) = start_with_metrics(1).await;
         let mut connection = TcpStream::connect(("127.0.0.1", ports[0])).await.expect("connected");
         connection.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await.expect("written");
         connection.shutdown().await.expect("closed");
@@ -48,7 +48,7 @@ fn an_http_1_0_client_that_half_closes_still_gets_its_response() {
 #[test]
 fn a_connection_without_a_request_is_closed_after_five_seconds() {
     run(async {
-        let (_cluster, ports) = started(1).await;
+        let (_cluster, ports) = start_with_metrics(1).await;
         let begun = Instant::now();
         let answer = ask(ports[0], b"GET /healthz HTTP/1.1\r\n").await.unwrap_or_default();
         assert!((5..10).contains(&begun.elapsed().as_secs()), "{:?}: {answer}", begun.elapsed());
@@ -58,7 +58,7 @@ fn a_connection_without_a_request_is_closed_after_five_seconds() {
 #[test]
 fn a_member_that_opens_its_store_is_alive_and_not_ready() {
     run(async {
-        let (mut cluster, ports) = started(1).await;
+        let (mut cluster, ports) = start_with_metrics(1).await;
         let mut client = Client::open(&cluster, Duration::from_secs(3600)).await;
         // Build a log that takes a while to read. Lock sets fill it with few flushes.
         for set in 0..50 {
@@ -81,7 +81,7 @@ fn a_member_that_opens_its_store_is_alive_and_not_ready() {
                         return;
                     }
                     Some(_) => break,
-                    None => assert_eq!(cluster.has_ended(1), None, "{}", cluster.last_words()),
+                    None => assert_eq!(cluster.has_ended(1), None, "{}", cluster.log_tail()),
                 }
             }
             cluster.kill(1);

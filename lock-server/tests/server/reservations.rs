@@ -6,7 +6,7 @@ use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, TakeO
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, Refusal};
 
 use crate::cluster::metrics::wait_for;
-use crate::cluster::secured::{Client, Secured};
+use crate::cluster::secured::{Client, TlsCluster};
 use crate::cluster::{Cluster, name, run};
 use crate::teams::start;
 
@@ -59,7 +59,7 @@ fn a_reservation_needs_permission_and_quota_and_belongs_to_its_identity() {
 #[test]
 fn built_in_rules_never_let_a_take_over_replace_another_identitys_new_reservation() {
     run(async {
-        let secured = Secured::start(Cluster::stopped(1));
+        let secured = TlsCluster::start(Cluster::stopped(1));
         let ask = async |client: &Client, call| match secured.auxiliary(client, AuxiliaryCall::Reservation(call)).await
         {
             Ok(AuxiliaryAnswer::Reservation(ReservationAnswer::Reserved(reserved))) => Some(*reserved),

@@ -361,7 +361,7 @@ async fn is_kept_out(cluster: &mut Cluster, id: usize) -> bool {
     fs::write(cluster.log(id), "").expect("emptied");
     cluster.spawn(id);
     while cluster.status(id).await.is_none() {
-        if cluster.logged(id).contains("could grant the same locks") {
+        if cluster.read_log(id).contains("could grant the same locks") {
             return true;
         }
         tokio::time::sleep(POLL).await;
@@ -422,7 +422,7 @@ fn a_paused_restore_keeps_out_old_members_that_it_does_not_list() {
             assert!(is_kept_out(&mut cluster, id).await, "member {id}");
             assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
         }
-        assert_contains_all(&cluster.logged(1), &["by mistake and is still waiting for members, stop its members"]);
+        assert_contains_all(&cluster.read_log(1), &["by mistake and is still waiting for members, stop its members"]);
         new.kill(3);
         assert!(!job(&cluster, "a").await.1);
     });
@@ -467,7 +467,7 @@ fn old_members_that_have_seen_their_replacement_stay_stopped_until_the_record_is
             cluster.kill(id);
             assert!(is_kept_out(&mut cluster, id).await, "member {id} starts while its replacement is down");
             let remedy = format!("delete {}", record(&cluster, id).display());
-            assert_contains_all(&cluster.logged(id), &[&format!("is active at {}", cluster.endpoints[2]), &remedy]);
+            assert_contains_all(&cluster.read_log(id), &[&format!("is active at {}", cluster.endpoints[2]), &remedy]);
         }
         let mut after = files(&cluster.data_dir(1));
         after.remove(Path::new("replaced"));
@@ -539,7 +539,7 @@ fn a_drill_on_a_retired_host_delays_a_start_only_while_it_runs() {
             assert!(is_kept_out(&mut cluster, id).await, "member {id}");
             assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
         }
-        assert_contains_all(&cluster.logged(1), &["stop the drill"]);
+        assert_contains_all(&cluster.read_log(1), &["stop the drill"]);
         drill.kill(1);
         assert!(!job(&cluster, "a").await.1);
     });
@@ -558,12 +558,12 @@ fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_v
         {
             let mut other = Cluster::stopped(1);
             other.endpoints[0] = cluster.endpoints[at - 1].clone();
-            other.extra[0].push(format!("--name={name}"));
+            other.extra_arguments[0].push(format!("--name={name}"));
             other.spawn(1);
             other.primary().await;
             fs::remove_file(cluster.log(1)).expect("removed");
             cluster.spawn(1);
-            let waits = || cluster.logged(1).contains("could grant the same locks");
+            let waits = || cluster.read_log(1).contains("could grant the same locks");
             while !waits() && cluster.status(1).await.is_none() {
                 tokio::time::sleep(POLL).await;
             }
@@ -764,7 +764,7 @@ fn each_durability_mode_restores_what_it_has_stored() {
             let memory_dir = |id: usize| format!("--memory-dir={}/{id}", memory.path().display());
             let mut cluster = Cluster::stopped(3);
             for id in 1..=3 {
-                cluster.extra[id - 1].extend([format!("--durability={mode}"), memory_dir(id)]);
+                cluster.extra_arguments[id - 1].extend([format!("--durability={mode}"), memory_dir(id)]);
                 cluster.spawn(id);
             }
             job(&cluster, "a").await;
@@ -780,7 +780,7 @@ fn each_durability_mode_restores_what_it_has_stored() {
 /// Returns a stopped cluster with counter tokens that has run the job `a`. Its member keeps the setting.
 async fn stopped_with_counter_tokens() -> Cluster {
     let mut cluster = Cluster::stopped(1);
-    cluster.extra[0].push("--tokens=counter".into());
+    cluster.extra_arguments[0].push("--tokens=counter".into());
     cluster.spawn(1);
     job(&cluster, "a").await;
     cluster.kill(1);

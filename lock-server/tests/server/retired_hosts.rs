@@ -52,7 +52,7 @@ async fn with_retired_host(durability: &str) -> Cluster {
     let mut cluster = Cluster::stopped(4);
     cluster.spares.insert(SUCCESSOR);
     for id in 1..=3 {
-        cluster.extra[id - 1].push(format!("--durability={durability}"));
+        cluster.extra_arguments[id - 1].push(format!("--durability={durability}"));
         cluster.spawn(id);
     }
     wait_until_joined(&cluster, 3).await;
@@ -87,7 +87,7 @@ fn a_retired_host_that_returns_empty_does_not_push_out_its_successor() {
             start_successor(&mut cluster);
             wait_until_joined(&cluster, SUCCESSOR).await;
         }
-        assert!(cluster.logged(1).contains("member 3 is running at that address with no data"));
+        assert!(cluster.read_log(1).contains("member 3 is running at that address with no data"));
     });
 }
 

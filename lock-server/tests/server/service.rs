@@ -59,7 +59,7 @@ fn a_force_released_lock_passes_to_the_waiter_when_its_holder_confirms() {
         let ended = waiter.service.force_release(context(), force).await.expect("an answer").expect("no refusal");
         assert_matches!(ended[..], [ForcedGrant { session, withheld_ms: Some(_) }] if session == holder.session);
         let told = Notice::Forced { name, token: first };
-        holder.heard.wait_for(|notice| (*notice == told).then_some(())).await;
+        holder.received.wait_for(|notice| (*notice == told).then_some(())).await;
         let renewed = holder.keep_alive().await.expect("renewed");
         assert!(renewed.notices.contains(&told), "{renewed:?}");
         assert_eq!(holder.release("orders/1", first).await, Outcome::Released { requeued: None });
@@ -78,7 +78,7 @@ fn the_lock_of_a_dead_session_is_free_after_its_lease_and_not_before() {
         let first = token(&dead.acquire("orders/1").await);
         assert_eq!(waiter.acquire("orders/1").await, Outcome::Queued);
         let second = {
-            let heard = Arc::clone(&waiter.heard);
+            let heard = Arc::clone(&waiter.received);
             let granted = heard.wait_for(|notice| match notice {
                 Notice::Granted { token, .. } => Some(*token),
                 _ => None,
@@ -201,7 +201,7 @@ fn a_revoke_is_repeated_until_the_lock_is_released() {
         assert_eq!(waiter.acquire("orders/1").await, Outcome::Queued);
         let mut count = 0;
         holder
-            .heard
+            .received
             .wait_for_all(|notices| {
                 count = notices.iter().filter(|notice| matches!(notice, Notice::Revoke { .. })).count();
                 count >= 3
@@ -265,7 +265,7 @@ fn a_primary_that_is_stopped_hands_over_and_exits_with_status_0() {
 fn a_member_that_is_waiting_for_the_others_exits_on_a_second_signal() {
     run(async {
         let mut cluster = Cluster::stopped(3);
-        cluster.extra = vec![["--durability", "epoch-ss"].map(str::to_owned).to_vec(); 3];
+        cluster.extra_arguments = vec![["--durability", "epoch-ss"].map(str::to_owned).to_vec(); 3];
         for id in 1..=3 {
             cluster.spawn(id);
         }
@@ -273,7 +273,7 @@ fn a_member_that_is_waiting_for_the_others_exits_on_a_second_signal() {
         cluster.kill(stopped % 3 + 1);
         signal(cluster.pid(stopped), Signal::TERM);
         let started = Instant::now();
-        while !cluster.logged(stopped).contains("delaying the shutdown") {
+        while !cluster.read_log(stopped).contains("delaying the shutdown") {
             assert!(started.elapsed() < DEADLINE, "it does not wait");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

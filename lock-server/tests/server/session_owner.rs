@@ -5,7 +5,7 @@ use std::assert_matches;
 
 use lock_protocol::{FencingToken, Outcome, Refusal, SessionEnd, SessionId};
 
-use crate::cluster::secured::{Client, Secured};
+use crate::cluster::secured::{Client, TlsCluster};
 use crate::cluster::{Cluster, call, context, run};
 
 impl Client {
@@ -30,7 +30,7 @@ fn token(outcome: Result<Outcome, Refusal>) -> FencingToken {
 #[test]
 fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_and_after_a_failover() {
     run(async {
-        let mut secured = Secured::start(Cluster::stopped(3));
+        let mut secured = TlsCluster::start(Cluster::stopped(3));
         let owner = secured.issue("indexer-7");
         let thief = secured.issue("indexer-8");
         let client = secured.connect(owner.clone()).await;
@@ -58,7 +58,7 @@ fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_an
 fn a_client_with_a_renewed_certificate_continues_its_session() {
     run(async {
         // Use a single member, because a new primary would first need the nonce.
-        let secured = Secured::start(Cluster::stopped(1));
+        let secured = TlsCluster::start(Cluster::stopped(1));
         let client = secured.connect(secured.issue("indexer-7")).await;
         let session = client.open(7).await;
         let renewed = secured.connect(secured.issue("indexer-7")).await;
@@ -75,7 +75,7 @@ fn a_client_with_a_renewed_certificate_continues_its_session() {
 #[test]
 fn a_request_for_a_session_that_has_ended_is_answered_with_session_gone() {
     run(async {
-        let secured = Secured::start(Cluster::stopped(3));
+        let secured = TlsCluster::start(Cluster::stopped(3));
         let client = secured.connect(secured.issue("indexer-7")).await;
         let session = client.open(7).await;
         call(client.service.close(context(), session)).await.expect("an answer").expect("closed");

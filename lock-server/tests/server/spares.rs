@@ -6,12 +6,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use lock_protocol::{LockServiceClient, MemberChange, Notice, Outcome, Refusal, SessionProof};
-use test_cluster::wait::found;
+use test_cluster::wait::until_some;
 use test_cluster::{Launcher, Program};
 use wire::{DialError, Endpoint, Expected, Hello, Tls};
 
 use crate::cluster::metrics::{wait_for, watched};
-use crate::cluster::secured::Secured;
+use crate::cluster::secured::TlsCluster;
 use crate::cluster::{Binary, Client, Cluster, DEADLINE, call, context, free_ports, run, token};
 
 const LONG: Duration = Duration::from_secs(600);
@@ -29,8 +29,9 @@ async fn dial_member(
 
 /// Gives each member a forwarding port that allows spare connections, and returns those ports.
 fn add_forwarding(cluster: &mut Cluster) -> Vec<Endpoint> {
-    let addresses: Vec<_> = free_ports(cluster.extra.len()).iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    for (extra, address) in cluster.extra.iter_mut().zip(&addresses) {
+    let addresses: Vec<_> =
+        free_ports(cluster.extra_arguments.len()).iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    for (extra, address) in cluster.extra_arguments.iter_mut().zip(&addresses) {
         extra.extend([format!("--forward-listen={address}"), "--forward-spares".to_owned()]);
     }
     addresses.iter().map(|address| address.parse().expect("an address")).collect()
@@ -72,7 +73,7 @@ fn with_tls_a_wanted_member_answers_itself_and_another_one_declines() {
         let (mut cluster, metrics) = watched(3);
         cluster.witnesses.insert(3);
         let ports = add_forwarding(&mut cluster);
-        let secured = Secured::start(cluster);
+        let secured = TlsCluster::start(cluster);
         assert_only_the_wanted_member_answers(Some(&secured.issue("indexer-7")), &ports[2], metrics[2]).await;
     });
 }
@@ -83,7 +84,7 @@ fn spares_at_the_forwarding_port_need_the_setting_which_the_welcome_announces() 
         for allows_spares in [false, true] {
             let (mut cluster, _) = watched(1);
             let ports = add_forwarding(&mut cluster);
-            cluster.extra[0].retain(|flag| allows_spares || flag != "--forward-spares");
+            cluster.extra_arguments[0].retain(|flag| allows_spares || flag != "--forward-spares");
             cluster.spawn(1);
             let connection = loop {
                 if let Ok((connection, ..)) = wire::dial(None, &ports[0], &Hello::wanting(0, []), DEADLINE).await {
@@ -156,7 +157,7 @@ fn a_full_member_evicts_spare_connections_for_other_clients_and_declines_their_r
 }
 
 async fn promote(cluster: &Cluster, member: usize) {
-    found("the new primary", async || {
+    until_some("the new primary", async || {
         let primary = cluster.primary().await;
         if primary == member {
             return Some(());
@@ -189,7 +190,7 @@ fn a_connection_to_a_former_primary_loses_its_seat_and_can_attach_again_in_a_lat
         wait_for(metrics[first - 1], SEATS, |seats| seats == 0.0).await;
 
         promote(&cluster, first).await;
-        assert_eq!(found("an attach", async || attach().await.ok()).await, [true]);
+        assert_eq!(until_some("an attach", async || attach().await.ok()).await, [true]);
         wait_for(metrics[first - 1], SEATS, |seats| seats == 1.0).await;
         assert_eq!(Client::open(&cluster, LONG).await.acquire("a").await, Outcome::Queued);
         let fetched = call(kept.fetch_mail(context(), Vec::new())).await.expect("an answer").expect("it serves");

@@ -13,7 +13,7 @@ use test_cluster::wait::until_async;
 use test_size::short_or_long;
 
 use crate::cluster::metrics::{get, wait_for, watched};
-use crate::cluster::secured::{Client, Secured};
+use crate::cluster::secured::{Client, TlsCluster};
 use crate::cluster::{acquire, call, context, name, run, signal, token};
 
 const SHOP: &str = "spiffe://example.org/Shop";
@@ -25,12 +25,12 @@ const RULES: &str = "rule = [
 ]";
 
 /// Starts one member. Also returns the port of its metrics.
-pub(crate) fn start(rules: &str) -> (Secured, u16) {
+pub(crate) fn start(rules: &str) -> (TlsCluster, u16) {
     let (mut cluster, ports) = watched(1);
     let path = cluster.dir.path().join("rules.toml");
     std::fs::write(&path, rules).expect("written");
-    cluster.extra[0].extend([format!("--access-rules={}", path.display()), "--metrics-prefixes=*".into()]);
-    (Secured::start(cluster), ports[0])
+    cluster.extra_arguments[0].extend([format!("--access-rules={}", path.display()), "--metrics-prefixes=*".into()]);
+    (TlsCluster::start(cluster), ports[0])
 }
 
 fn quota_exceeded_message(quota: &str) -> String {
@@ -40,7 +40,7 @@ fn quota_exceeded_message(quota: &str) -> String {
     )
 }
 
-impl Secured {
+impl TlsCluster {
     async fn client(&self, name: &str) -> Client {
         self.connect(self.issue(name)).await
     }
@@ -187,7 +187,7 @@ fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release(
             signal(secured.cluster.pid(1), Signal::HUP);
         };
         change(&RULES.replace("mail", "other"));
-        until_async("the reload", async || secured.cluster.logged(1).contains("reloaded the access rules")).await;
+        until_async("the reload", async || secured.cluster.read_log(1).contains("reloaded the access rules")).await;
         assert_matches!(mail.acquire(waiter, 1, "a/1").await, Ok(Outcome::Denied { .. }));
         assert_eq!(mail.acquire(holder, 1, "a/1").await, Ok(Outcome::Granted { token: held, others_waiting: false }));
         let release = Command::Release { name: name("a/1"), token: held, requeue: Some(Mode::Exclusive) };

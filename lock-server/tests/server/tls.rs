@@ -8,16 +8,16 @@ use test_cluster::wait::until;
 use wire::{Expected, Hello, Role, Tls, TlsFiles};
 
 use crate::cluster::metrics::{wait_for, watched};
-use crate::cluster::secured::Secured;
+use crate::cluster::secured::TlsCluster;
 use crate::cluster::{Cluster, DEADLINE, directory, run};
 
 #[test]
 fn a_member_counts_and_logs_each_client_that_rejects_its_certificate() {
     run(async {
         let (cluster, ports) = watched(1);
-        let secured = Secured::start(cluster);
+        let secured = TlsCluster::start(cluster);
         secured.connect(secured.issue("shop")).await;
-        let outdated = Secured::start(Cluster::stopped(0)).issue("shop");
+        let outdated = TlsCluster::start(Cluster::stopped(0)).issue("shop");
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
         for _ in 0..5 {
             let dialled =
@@ -26,14 +26,14 @@ fn a_member_counts_and_logs_each_client_that_rejects_its_certificate() {
             assert_matches!(dialled, Err(wire::DialError::Tls(_)));
         }
         wait_for(ports[0], r#"plumeria_connections_refused_total{reason="tls"}"#, |count| count == 5.0).await;
-        until("a line in the log", || secured.cluster.logged(1).contains("rejected our certificate")).await;
+        until("a line in the log", || secured.cluster.read_log(1).contains("rejected our certificate")).await;
     });
 }
 
 #[test]
 fn a_member_logs_each_change_of_its_trusted_cas() {
     run(async {
-        let secured = Secured::start(Cluster::stopped(1));
+        let secured = TlsCluster::start(Cluster::stopped(1));
         secured.connect(secured.issue("shop")).await;
         let [file, new] = ["ca.crt", "ca.new"].map(|name| secured.cluster.dir.path().join(name));
         let own = std::fs::read_to_string(&file).expect("read");
@@ -41,9 +41,9 @@ fn a_member_logs_each_change_of_its_trusted_cas() {
         for (bundle, expected) in [(both, "added=1 removed=0"), (own, "added=0 removed=1")] {
             std::fs::write(&new, bundle).expect("written");
             std::fs::rename(&new, &file).expect("replaced");
-            until(expected, || secured.cluster.logged(1).contains(expected)).await;
+            until(expected, || secured.cluster.read_log(1).contains(expected)).await;
         }
-        assert_eq!(secured.cluster.logged(1).matches("the trusted CAs have changed").count(), 2);
+        assert_eq!(secured.cluster.read_log(1).matches("the trusted CAs have changed").count(), 2);
     });
 }
 

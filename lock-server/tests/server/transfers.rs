@@ -8,7 +8,7 @@ use lock_protocol::{
 };
 
 use crate::cluster::metrics::wait_for;
-use crate::cluster::secured::{Client, Secured};
+use crate::cluster::secured::{Client, TlsCluster};
 use crate::cluster::{acquire, context, damage, name, run, token};
 use crate::teams::start;
 
@@ -27,14 +27,14 @@ struct User {
 }
 
 impl User {
-    async fn open(secured: &Secured, name: &str, nonce: u128) -> User {
+    async fn open(secured: &TlsCluster, name: &str, nonce: u128) -> User {
         let client = secured.connect(secured.issue(name)).await;
         User { session: client.open(nonce).await, client, number: 0 }
     }
 
     async fn send_command(
         &mut self,
-        secured: &Secured,
+        secured: &TlsCluster,
         command: Command,
         ticket: TicketUse,
     ) -> Result<Outcome, Refusal> {
@@ -48,7 +48,7 @@ impl User {
         }
     }
 
-    async fn park(&mut self, secured: &Secured, lock: &str, within_ms: u64) -> Result<Outcome, Refusal> {
+    async fn park(&mut self, secured: &TlsCluster, lock: &str, within_ms: u64) -> Result<Outcome, Refusal> {
         self.number += 1;
         let token = token(&self.client.acquire(self.session, self.number, lock).await?);
         let release = Command::Release { name: name(lock), token, requeue: None };

@@ -8,7 +8,7 @@ use lock_protocol::{
     AuxiliaryCall, Command, LockServiceClient, LockSet, Mode, Question, Refusal, SessionId, SessionProof,
 };
 
-use crate::cluster::secured::Secured;
+use crate::cluster::secured::TlsCluster;
 use crate::cluster::{Client, Cluster, call, context, name, run, token};
 use crate::teams::start;
 
@@ -70,7 +70,7 @@ fn a_holder_that_fetches_only_notices_is_not_asked() {
     });
 }
 
-async fn reserve(secured: &Secured, lock: &str) {
+async fn reserve(secured: &TlsCluster, lock: &str) {
     let client = secured.connect(secured.issue("shop")).await;
     let take = ReservationCall::Take(Box::new(Take::new(vec![name(lock)], "ann", Term::Forever)));
     secured.auxiliary(&client, AuxiliaryCall::Reservation(take)).await.expect("reserved");

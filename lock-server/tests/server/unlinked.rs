@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::cluster::metrics::{get, started, try_get, wait_for};
+use crate::cluster::metrics::{get, start_with_metrics, try_get, wait_for};
 use crate::cluster::{Client, run, token};
 
 #[test]
 fn members_report_deleted_directories_and_keep_their_locks_through_a_rolling_restart() {
     run(async {
-        let (mut cluster, ports) = started(3).await;
+        let (mut cluster, ports) = start_with_metrics(3).await;
         let mut holder = Client::open(&cluster, Duration::from_secs(600)).await;
         let held = token(&holder.acquire("a").await);
         for id in 1..=3 {
@@ -38,7 +38,7 @@ fn members_report_deleted_directories_and_keep_their_locks_through_a_rolling_res
 #[test]
 fn a_single_member_whose_directory_is_deleted_advises_a_restore() {
     run(async {
-        let (cluster, ports) = started(1).await;
+        let (cluster, ports) = start_with_metrics(1).await;
         wait_for(ports[0], "plumeria_ready", |ready| ready == 1.0).await;
         while std::fs::remove_dir_all(cluster.data_dir(1)).is_err() {}
         wait_for(ports[0], "plumeria_store_unlinked", |unlinked| unlinked == 1.0).await;

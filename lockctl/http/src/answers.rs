@@ -10,7 +10,7 @@ use lock_client::{ClaimError, QueryError};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::protection::Refused;
+use crate::protection::Rejection;
 use crate::routes::File;
 use crate::sessions::Refusal;
 
@@ -55,7 +55,7 @@ pub(crate) fn json_answer(status: StatusCode, value: &impl Serialize) -> HttpAns
 
 /// Responds with one of the web page's files.
 pub(crate) fn file(file: &'static File) -> HttpAnswer {
-    answer(StatusCode::OK, file.kind, full_body(file.text))
+    answer(StatusCode::OK, file.content_type, full_body(file.text))
 }
 
 /// Streams server-sent events until the stream ends or the caller closes the connection.
@@ -79,7 +79,7 @@ pub(crate) fn ok(value: &impl Serialize) -> Result<HttpAnswer, Problem> {
 }
 
 /// Rejects an invalid request.
-pub(crate) fn bad(reason: String) -> Problem {
+pub(crate) fn bad_request(reason: String) -> Problem {
     Problem::new(StatusCode::BAD_REQUEST, reason)
 }
 
@@ -169,16 +169,16 @@ impl From<QueryError> for Problem {
     }
 }
 
-impl From<Refused> for Problem {
-    fn from(refused: Refused) -> Self {
+impl From<Rejection> for Problem {
+    fn from(refused: Rejection) -> Self {
         match refused {
-            Refused::Foreign(reason) => Problem::new(StatusCode::FORBIDDEN, reason),
-            Refused::TokenUnset => Problem::new(
+            Rejection::CrossSite(reason) => Problem::new(StatusCode::FORBIDDEN, reason),
+            Rejection::TokenUnset => Problem::new(
                 StatusCode::FORBIDDEN,
                 "this operation is disabled because the service has no access token; restart the service with \
                  --token-file FILE",
             ),
-            Refused::NoToken => {
+            Rejection::NoToken => {
                 let reason = "the access token is missing or wrong; send the header 'Authorization: Bearer TOKEN', \
                               where TOKEN is the contents of the service's --token-file";
                 Problem::new(StatusCode::UNAUTHORIZED, reason).with_header(header::WWW_AUTHENTICATE, "Bearer")

@@ -14,18 +14,19 @@ use crate::sessions::Refusal;
 pub(crate) struct Change {
     what: &'static str,
     /// How the caller can find out the outcome.
-    check: &'static str,
+    how_to_check: &'static str,
 }
 
 impl Change {
-    pub(crate) const FORCE_LOCK: Change = Change { what: "forced release", check: "check with GET /v1/locks" };
-    pub(crate) const FORCE_PERMIT: Change = Change { what: "forced release", check: "check with GET /v1/semaphores" };
-    pub(crate) const DELETE_MARK: Change = Change { what: "deletion", check: "check with GET /v1/marks" };
-    pub(crate) const RESERVE: Change = Change { what: "reservation", check: REPEAT };
-    pub(crate) const EXTEND: Change = Change { what: "extension", check: REPEAT };
-    pub(crate) const UNRESERVE: Change = Change { what: "release", check: REPEAT };
-    pub(crate) const PUBLISH: Change = Change { what: "new value", check: REPEAT };
-    pub(crate) const REPORT: Change = Change { what: "report", check: "check with GET /v1/jobs" };
+    pub(crate) const FORCE_LOCK: Change = Change { what: "forced release", how_to_check: "check with GET /v1/locks" };
+    pub(crate) const FORCE_PERMIT: Change =
+        Change { what: "forced release", how_to_check: "check with GET /v1/semaphores" };
+    pub(crate) const DELETE_MARK: Change = Change { what: "deletion", how_to_check: "check with GET /v1/marks" };
+    pub(crate) const RESERVE: Change = Change { what: "reservation", how_to_check: REPEAT };
+    pub(crate) const EXTEND: Change = Change { what: "extension", how_to_check: REPEAT };
+    pub(crate) const UNRESERVE: Change = Change { what: "release", how_to_check: REPEAT };
+    pub(crate) const PUBLISH: Change = Change { what: "new value", how_to_check: REPEAT };
+    pub(crate) const REPORT: Change = Change { what: "report", how_to_check: "check with GET /v1/jobs" };
 
     /// Sends the change without a session.
     pub(crate) async fn send<T, Sending: Future<Output = Result<T, QueryError>>>(
@@ -49,7 +50,7 @@ impl Change {
     }
 
     pub(crate) fn unknown(self) -> Refusal {
-        let Change { what, check } = self;
+        let Change { what, how_to_check: check } = self;
         Refusal::Unknown(format!(
             "the outcome is unknown: the cluster did not confirm the {what}, but it may still take effect; {check}"
         ))

@@ -45,7 +45,7 @@ pub(crate) fn follow(
     permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = String> + Send + 'static {
     let contact = Contact::Awaited(Instant::now() + cluster.lease - lease_margin(cluster.lease));
-    let events = Events { cluster, followed, source: None, contact, _permit: permit };
+    let events = Events { cluster, target: followed, source: None, contact, _permit: permit };
     unfold(events, async |mut events| Some((events.next().await, events)))
 }
 
@@ -63,7 +63,7 @@ enum Contact {
 
 struct Events {
     cluster: Arc<Cluster>,
-    followed: WatchTarget,
+    target: WatchTarget,
     source: Option<Source>,
     contact: Contact,
     _permit: OwnedSemaphorePermit,
@@ -92,11 +92,11 @@ impl Events {
             }
             let Some(source) = &mut self.source else {
                 let Some(reader) = self.wait_for_connection().await else { return self.report_silence() };
-                self.source = Some(Source::new(&reader, &self.followed));
+                self.source = Some(Source::new(&reader, &self.target));
                 continue;
             };
 
-            let event = match source.next(&self.cluster, &self.followed).await {
+            let event = match source.next(&self.cluster, &self.target).await {
                 Ok(news) => self.on_update(news),
                 Err(error) => self.on_watch_failed(error).await,
             };

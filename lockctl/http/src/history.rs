@@ -22,18 +22,18 @@ type Answer = BoxFuture<'static, Result<History, HistoryError>>;
 /// Reads the history on behalf of all callers.
 pub(crate) struct HistoryReader {
     ask: Box<dyn Fn(HistoryRequest) -> Answer + Send + Sync>,
-    turns: Semaphore,
+    query_permits: Semaphore,
 }
 
 impl HistoryReader {
     pub(crate) fn new(backend: impl Backend) -> Self {
         let ask = move |request| -> Answer { Box::pin(query_members(backend.clone(), request)) };
-        HistoryReader { ask: Box::new(ask), turns: Semaphore::new(QUERIES_IN_FLIGHT_MAX) }
+        HistoryReader { ask: Box::new(ask), query_permits: Semaphore::new(QUERIES_IN_FLIGHT_MAX) }
     }
 
     pub(crate) async fn read(&self, request: HistoryRequest) -> Result<History, Refusal> {
         let busy = |_| Refusal::Limit("too many history queries are running; retry later".to_owned());
-        let _turn = timeout(QUEUE_TIMEOUT, self.turns.acquire()).await.map_err(busy)?;
+        let _turn = timeout(QUEUE_TIMEOUT, self.query_permits.acquire()).await.map_err(busy)?;
         (self.ask)(request).await.map_err(|error| match error {
             HistoryError::Denied(reason) => Refusal::Denied(reason),
             error => Refusal::Unavailable(error.to_string()),
@@ -69,8 +69,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_is_rejected_while_too_many_queries_are_in_flight() {
-        let reader =
-            HistoryReader { ask: Box::new(|_| Box::pin(pending())), turns: Semaphore::new(QUERIES_IN_FLIGHT_MAX) };
+        let reader = HistoryReader {
+            ask: Box::new(|_| Box::pin(pending())),
+            query_permits: Semaphore::new(QUERIES_IN_FLIGHT_MAX),
+        };
         let read = |_| Box::pin(reader.read(Input { query: "", body: &[] }.history().expect("valid")));
         let (answer, index, _) = select_all((0..=QUERIES_IN_FLIGHT_MAX).map(read)).await;
         assert!(matches!(answer, Err(Refusal::Limit(_))) && index == QUERIES_IN_FLIGHT_MAX);

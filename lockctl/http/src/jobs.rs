@@ -9,7 +9,7 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 /// The fields of the job's mark, plus its schedule and its state.
-pub(crate) fn listed(job: &Job, now_ms: u64) -> Value {
+pub(crate) fn job_json(job: &Job, now_ms: u64) -> Value {
     let mut listed = json!(job.run);
     listed["outcome"] = json!(job.outcome.label());
     listed["status"] = json!(if let RunOutcome::Failed { status } = job.outcome { status } else { None });

@@ -53,12 +53,12 @@ impl Probes {
 
     /// Returns all metrics in the Prometheus text format. No label contains user-supplied text.
     fn metrics(&self, service: &Service, secrets: &Secrets) -> String {
-        let counts = service.look(Sessions::counts);
+        let counts = service.inspect(Sessions::counts);
         let is_ready = not_ready_reason(service, secrets).is_none();
         let rejected = secrets.rejections().map(|(file, why)| (file, u8::from(why.is_some())));
 
         let mut page = Page::new("plumeria_http");
-        page.facts(&INFO, &[("version", env!("CARGO_PKG_VERSION"))]);
+        page.info(&INFO, &[("version", env!("CARGO_PKG_VERSION"))]);
         page.value(&READY, u8::from(is_ready));
         page.value(&SESSIONS, counts.sessions);
         page.value(&SESSIONS_LIMIT, SESSIONS_MAX);
@@ -79,11 +79,11 @@ impl Probes {
 
 /// The reason, if any, why a new caller would be unable to acquire a lock.
 fn not_ready_reason(service: &Service, secrets: &Secrets) -> Option<&'static str> {
-    if service.look(Sessions::is_stopping) {
+    if service.inspect(Sessions::is_stopping) {
         Some("the service is stopping")
     } else if secrets.certificate().is_some_and(|it| !it.validity.contains(&SystemTime::now())) {
         Some("the HTTPS certificate has expired or is not valid yet")
     } else {
-        (!service.cluster.answers()).then_some(NOT_CONNECTED)
+        (!service.cluster.is_responsive()).then_some(NOT_CONNECTED)
     }
 }

@@ -15,9 +15,9 @@ use subtle::ConstantTimeEq;
 
 /// Why a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum Rejection {
     /// Its headers show that it was sent by a web page on another site.
-    Foreign(&'static str),
+    CrossSite(&'static str),
     /// It needs the token.
     NoToken,
     /// It needs a token, but the service has none configured.
@@ -28,7 +28,7 @@ pub(crate) enum Refused {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Protection {
     /// Whether every API request needs the token.
-    pub(crate) always: bool,
+    pub(crate) always_needs_token: bool,
 }
 
 /// The headers that are checked.
@@ -47,12 +47,12 @@ impl Protection {
         headers: Headers<'_>,
         needs_token: bool,
         token: impl FnOnce() -> Option<String>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), Rejection> {
         let host = headers.host.unwrap_or_default();
         // If every request needs the token, a page on another site cannot use the API under any host name, because it
         // does not know the token.
-        if !self.always && !is_this_host(host) {
-            return Err(Refused::Foreign(
+        if !self.always_needs_token && !is_this_host(host) {
+            return Err(Rejection::CrossSite(
                 "the Host header must be localhost or a loopback address; behind a proxy, start the service with \
                  --require-token",
             ));
@@ -60,19 +60,19 @@ impl Protection {
         if let Some(origin) = headers.origin
             && origin.split_once("://").map(|(_, host)| host) != Some(host)
         {
-            return Err(Refused::Foreign(
+            return Err(Rejection::CrossSite(
                 "requests from other websites are not allowed; behind a proxy, forward the Host header",
             ));
         }
-        if !self.always && !needs_token {
+        if !self.always_needs_token && !needs_token {
             return Ok(());
         }
-        let token = token().ok_or(Refused::TokenUnset)?;
+        let token = token().ok_or(Rejection::TokenUnset)?;
         let given = headers.authorization.and_then(|value| value.split_once(' '));
         // The scheme name is case-insensitive (RFC 9110, section 11.1).
         let given = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer")).map_or("", |(_, token)| token);
         let is_right: bool = given.trim().as_bytes().ct_eq(token.as_bytes()).into();
-        if is_right { Ok(()) } else { Err(Refused::NoToken) }
+        if is_right { Ok(()) } else { Err(Rejection::NoToken) }
     }
 }
 
@@ -93,8 +93,8 @@ mod tests {
 
     const LOCAL: Headers<'_> = Headers { host: Some("localhost:7180"), origin: None, authorization: None };
 
-    fn check(always: bool, headers: Headers<'_>, needs_token: bool) -> Result<(), Refused> {
-        Protection { always }.check(headers, needs_token, || Some("secret".to_owned()))
+    fn check(always: bool, headers: Headers<'_>, needs_token: bool) -> Result<(), Rejection> {
+        Protection { always_needs_token: always }.check(headers, needs_token, || Some("secret".to_owned()))
     }
 
     #[test]
@@ -103,7 +103,7 @@ mod tests {
             assert_eq!(check(false, Headers { host: Some(host), ..LOCAL }, false), Ok(()), "{host}");
         }
         for host in [None, Some("evil.example:7180"), Some("10.0.0.1"), Some("127.0.0.1.evil.example"), Some("")] {
-            assert_matches!(check(false, Headers { host, ..LOCAL }, false), Err(Refused::Foreign(_)), "{host:?}");
+            assert_matches!(check(false, Headers { host, ..LOCAL }, false), Err(Rejection::CrossSite(_)), "{host:?}");
         }
         for (origin, is_allowed) in [
             ("http://localhost:7180", true),
@@ -119,14 +119,17 @@ mod tests {
     #[test]
     fn operator_commands_need_the_token_and_on_a_non_local_address_all_requests_do() {
         let with = |authorization| Headers { authorization: Some(authorization), ..LOCAL };
-        assert_eq!(check(false, LOCAL, true), Err(Refused::NoToken));
-        assert_eq!(check(false, with("Bearer secreT"), true), Err(Refused::NoToken));
+        assert_eq!(check(false, LOCAL, true), Err(Rejection::NoToken));
+        assert_eq!(check(false, with("Bearer secreT"), true), Err(Rejection::NoToken));
         assert_eq!(check(false, with("Bearer secret"), true), Ok(()));
         let remote = Headers { host: Some("locks.example"), ..with("Bearer secret") };
         assert_eq!(check(true, remote, false), Ok(()));
-        assert_eq!(check(true, LOCAL, false), Err(Refused::NoToken));
+        assert_eq!(check(true, LOCAL, false), Err(Rejection::NoToken));
         assert_eq!(check(false, with("bearer  secret"), true), Ok(()));
-        assert_eq!(check(false, with("Basic secret"), true), Err(Refused::NoToken));
-        assert_eq!(Protection { always: false }.check(with("Bearer "), true, || None), Err(Refused::TokenUnset));
+        assert_eq!(check(false, with("Basic secret"), true), Err(Rejection::NoToken));
+        assert_eq!(
+            Protection { always_needs_token: false }.check(with("Bearer "), true, || None),
+            Err(Rejection::TokenUnset)
+        );
     }
 }

@@ -70,18 +70,18 @@ pub(crate) enum Probe {
 /// One of the web page's files.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct File {
-    pub(crate) kind: &'static str,
+    pub(crate) content_type: &'static str,
     pub(crate) text: &'static str,
 }
 
-const HTML: File = File { kind: "text/html; charset=utf-8", text: include_str!("../page/index.html") };
-const STYLE: File = File { kind: "text/css; charset=utf-8", text: include_str!("../page/style.css") };
+const HTML: File = File { content_type: "text/html; charset=utf-8", text: include_str!("../page/index.html") };
+const STYLE: File = File { content_type: "text/css; charset=utf-8", text: include_str!("../page/style.css") };
 const HISTORY_STYLE: File = File { text: include_str!("../page/history.css"), ..STYLE };
-const OPENAPI_SPEC: File = File { kind: "application/json", text: include_str!("../openapi.json") };
-const ICON: File = File { kind: "image/svg+xml", text: include_str!("../page/icon.svg") };
+const OPENAPI_SPEC: File = File { content_type: "application/json", text: include_str!("../openapi.json") };
+const ICON: File = File { content_type: "image/svg+xml", text: include_str!("../page/icon.svg") };
 
 const fn script(text: &'static str) -> File {
-    File { kind: "text/javascript; charset=utf-8", text }
+    File { content_type: "text/javascript; charset=utf-8", text }
 }
 
 /// All routes with their methods and paths. `openapi.json` describes those under `/v1/`.

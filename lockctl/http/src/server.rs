@@ -44,7 +44,7 @@ const LIMITS: Limits = Limits {
     // Longer than the time for which HTTP client libraries reuse an idle connection.
     head_timeout: Duration::from_secs(75),
     head_max_bytes: HEAD_MAX_BYTES,
-    unread_max: Duration::from_secs(30),
+    write_stall_timeout: Duration::from_secs(30),
     lifetime: None,
     // A caller that has closed its connection stops waiting for locks.
     half_close: false,
@@ -143,7 +143,7 @@ impl Server {
         if !is_public && listener.addresses().any(|bound| !bound.ip().is_loopback()) {
             return Err(unprotected());
         }
-        let protection = Protection { always: needs_token };
+        let protection = Protection { always_needs_token: needs_token };
         Ok(Server { listener, address, probe_listener, secrets, protection, settings })
     }
 
@@ -222,7 +222,7 @@ impl Running {
     /// keeps handling requests in the meantime.
     async fn drain(&self, limit: Duration, backend: &impl Backend) {
         self.service.decide(Sessions::stop);
-        let counts = || self.service.look(Sessions::counts);
+        let counts = || self.service.inspect(Sessions::counts);
         if counts().busy > 0 && !limit.is_zero() {
             let busy = counts().busy;
             let limit = wire::readable(limit);

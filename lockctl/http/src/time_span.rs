@@ -204,7 +204,7 @@ mod tests {
     }
 
     /// The dates and times in UTC, or the error.
-    fn shown(since: &str, until: &str) -> String {
+    fn format_span(since: &str, until: &str) -> String {
         let [since, until] = [since, until].map(|text| (text != "-").then_some(text));
         let utc = |ms: u64| match ms {
             OPEN_END_MS => "-".into(),
@@ -234,19 +234,19 @@ mod tests {
             ("2026-10-26", "-", "the start time 2026-10-26 00:00:00 GMT is in the future"),
             ("1h", "2h", "the end time 2026-10-25 07:00:00 GMT is before the start time 2026-10-25 08:00:00 GMT"),
         ] {
-            assert_eq!(shown(since, until), expected, "{since} {until}");
+            assert_eq!(format_span(since, until), expected, "{since} {until}");
         }
         for text in
             ["", "0", "2", "0200", "25:00:00", "+2h", "01-02-03", "3/4/2026", "2026-02-30", "today x", "02:00 EST"]
         {
-            assert!(shown(text, "-").contains("is not a time"), "{text}");
+            assert!(format_span(text, "-").contains("is not a time"), "{text}");
         }
     }
 
     #[test]
     fn an_age_in_a_unit_that_can_mean_minutes_or_months_is_rejected() {
         for text in ["5M", "5M ago", "-5M"] {
-            assert!(shown(text, "-").contains("is not a time"), "{text}");
+            assert!(format_span(text, "-").contains("is not a time"), "{text}");
         }
     }
 

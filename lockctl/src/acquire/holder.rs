@@ -66,15 +66,15 @@ pub(crate) fn hold(options: &Acquire, common: &Common) -> Result<u8, Failure> {
         return Err(Failure::usage(format!("{HOLDS_FOR} is reserved for lockctl's own use; unset it")));
     }
     signals::block()?;
-    let endpoints = common.endpoints.iter().map(absolute).collect::<std::io::Result<_>>().map_err(cannot)?;
-    descriptors::detach_from_caller().map_err(cannot)?;
+    let endpoints = common.endpoints.iter().map(absolute).collect::<std::io::Result<_>>().map_err(setup_failure)?;
+    descriptors::detach_from_caller().map_err(setup_failure)?;
     descriptors::check()?;
     // Terminal signals such as Ctrl-C are meant for the processes that use the terminal.
-    setsid().map_err(|error| cannot(error.into()))?;
+    setsid().map_err(|error| setup_failure(error.into()))?;
     on_main_thread(hold_until_released(options, &Common { endpoints, ..common.clone() }))
 }
 
-fn cannot(error: std::io::Error) -> Failure {
+fn setup_failure(error: std::io::Error) -> Failure {
     Failure::system(format!("cannot set up the background process that holds the lock: {error}"))
 }
 
@@ -89,15 +89,15 @@ fn absolute(endpoint: &Endpoint) -> std::io::Result<Endpoint> {
 /// Waits for the lock, reports it to `acquire`, and holds it until `lockctl release` is called, the owner exits, or
 /// SIGTERM arrives. Then releases it, and tells any waiting `lockctl release` whether the lock was held throughout.
 async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, Failure> {
-    let mut signals = Signals::listen().map_err(cannot)?;
-    let mut front = ForegroundProcess::connect().map_err(cannot)?;
+    let mut signals = Signals::listen().map_err(setup_failure)?;
+    let mut front = ForegroundProcess::connect().map_err(setup_failure)?;
     let owner = options.pid;
     let name = &options.name;
     let watched = WatchedOwner::open(owner)?;
 
     // An owner must not wait for a lock that it has already requested. In that case, the socket for `lockctl release`
     // already exists.
-    let Some(socket) = ReleaseSocket::open(owner, name).map_err(cannot)? else {
+    let Some(socket) = ReleaseSocket::open(owner, name).map_err(setup_failure)? else {
         return Err(already_acquired_error(owner, name));
     };
 

@@ -57,7 +57,7 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
     // background process gets no confirmation and releases the lock.
     let printed = print_acquired(&options.name, options.pid, acquired, common);
     if let Err(failure) = printed
-        && failure.exit != exit::OK
+        && failure.exit_status != exit::OK
     {
         return Err(failure);
     }

@@ -15,13 +15,13 @@ pub(crate) struct Change {
     /// For example "the removal of member 3".
     what: String,
     /// The command that shows whether the change has taken effect.
-    check: String,
+    check_command: String,
     was_repeated: Cell<bool>,
 }
 
 impl Change {
     pub(crate) fn new(what: impl Into<String>, check: impl Into<String>) -> Self {
-        Change { what: what.into(), check: check.into(), was_repeated: Cell::new(false) }
+        Change { what: what.into(), check_command: check.into(), was_repeated: Cell::new(false) }
     }
 
     /// A change whose effect `lockctl inspect` shows. `kind` is a noun, such as "transfer".
@@ -44,14 +44,14 @@ impl Change {
 
     /// Reports that the change was sent, but `cause` cut short the wait for the response.
     pub(crate) fn unknown(&self, cause: &Failure) -> Failure {
-        let Change { what, check, .. } = self;
+        let Change { what, check_command: check, .. } = self;
         // Leave out the remedy for the cause, because the user must find out the outcome first.
         let why = cause.parts().0.trim_end_matches(SEE_STATUS);
         let line = format!("the outcome is unknown: {what} was not confirmed ({why}), but may still take effect");
         // Any other `lockctl` exit code would imply a definite outcome.
-        let status = if cause.exit > exit::SIGNAL { cause.exit } else { exit::UNAVAILABLE };
+        let status = if cause.exit_status > exit::SIGNAL { cause.exit_status } else { exit::UNAVAILABLE };
         let mut failure = Failure::new(status, line).with_hint(&format!("run '{check}' to find out"));
-        failure.check = Some(check.clone());
+        failure.check_command = Some(check.clone());
         failure
     }
 

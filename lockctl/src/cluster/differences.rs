@@ -16,7 +16,7 @@ struct Setup {
     version: Option<String>,
     level: Option<Level>,
     /// Its `preferred-primaries` setting.
-    preferred: Option<Vec<u64>>,
+    preferred_primaries: Option<Vec<u64>>,
     /// Whether it has `forward-listen` set.
     forwards: Option<bool>,
     /// The member has files to compare, but did not report them.
@@ -27,7 +27,8 @@ struct Setup {
 pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String> {
     let members = setups(cluster, tls).await;
     let can_lead = |id: &u64| cluster.status.members.iter().any(|it| it.id == Some(*id) && it.role != Role::Witness);
-    let preferred: BTreeSet<u64> = members.iter().flat_map(|member| member.preferred.clone()).flatten().collect();
+    let preferred: BTreeSet<u64> =
+        members.iter().flat_map(|member| member.preferred_primaries.clone()).flatten().collect();
     let unfit = preferred.into_iter().filter(|id| cluster.status.view.is_some() && !can_lead(id));
     let unfit = unfit.map(|id| {
         format!("preferred-primaries lists member {id}, which is not a replica in this cluster; correct that setting")
@@ -59,7 +60,7 @@ async fn setups(cluster: &Cluster, tls: Option<&Tls>) -> Vec<Setup> {
             id,
             version,
             level: level.ok().flatten().and_then(Result::ok),
-            preferred: preferred.ok().flatten(),
+            preferred_primaries: preferred.ok().flatten(),
             forwards: forwards.ok().flatten(),
             is_silent,
         }
@@ -102,7 +103,7 @@ fn compare(members: &[Setup]) -> Vec<String> {
             it.level.as_ref()?.authorities_fingerprint.clone()
         }),
         mismatch_warning(members, "preferred primaries", "give all members the same list", |it| {
-            Some(format!("{:?}", it.preferred.as_ref()?))
+            Some(format!("{:?}", it.preferred_primaries.as_ref()?))
         }),
         // Clients can reach the cluster through a single address, such as a load balancer. That address only routes to
         // members with `forward-listen`, so it stops working when those members are down.
@@ -141,7 +142,7 @@ mod tests {
             id,
             version: Some("0.2.0".into()),
             level: Some(level),
-            preferred: None,
+            preferred_primaries: None,
             forwards: None,
             is_silent: false,
         }

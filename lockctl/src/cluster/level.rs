@@ -23,7 +23,7 @@ impl Level {
     /// Returns `None` if the primary does not respond.
     pub(crate) async fn of(cluster: &Cluster, tls: Option<&Tls>) -> Option<Level> {
         let primary = cluster.primary()?;
-        if !cluster.verdict().serves {
+        if !cluster.verdict().is_serving {
             return None;
         }
         let primary = primary.parse().ok()?;

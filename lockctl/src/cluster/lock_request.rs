@@ -23,7 +23,7 @@ use crate::cluster::first_free::try_any;
 use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::nesting;
 use crate::cluster::session::{NotAcquired, Sessions};
-use crate::cluster::waiting::Waiting;
+use crate::cluster::waiting::WaitProgress;
 use crate::options::arguments::Common;
 use crate::options::locking::LockOptions;
 use crate::output::failure::{Failure, exit};
@@ -106,7 +106,7 @@ pub(crate) async fn acquire(
     interrupted: impl AsyncFnMut() -> Failure,
 ) -> Result<HeldLocks, Failure> {
     let attempt =
-        async |client: &LockClient, waiting: &Waiting<'_>| acquire_holds(client, request, common, waiting).await;
+        async |client: &LockClient, waiting: &WaitProgress<'_>| acquire_holds(client, request, common, waiting).await;
     let (client, (holds, is_claimed), waited) = in_session(request, common, interrupted, attempt).await?;
     let has_outage_grace = !request.outage_grace.is_zero();
     let held = HeldLocks { client, holds, has_outage_grace, is_claimed, waited };
@@ -120,7 +120,7 @@ pub(super) async fn acquire_holds(
     client: &LockClient,
     request: &LockRequest<'_>,
     common: &Common,
-    waiting: &Waiting<'_>,
+    waiting: &WaitProgress<'_>,
 ) -> Result<(Vec<Hold>, bool), NotAcquired> {
     // If an outer run holds the lock, the ticket is spent.
     let status = if request.must_claim { exit::LOST } else { exit::NOT_ACQUIRED };
@@ -146,9 +146,9 @@ pub(super) async fn in_session<T>(
     request: &LockRequest<'_>,
     common: &Common,
     mut interrupted: impl AsyncFnMut() -> Failure,
-    attempt: impl AsyncFn(&LockClient, &Waiting<'_>) -> Result<T, NotAcquired>,
+    attempt: impl AsyncFn(&LockClient, &WaitProgress<'_>) -> Result<T, NotAcquired>,
 ) -> Result<(LockClient, T, Duration), Failure> {
-    let waiting = &Waiting::new(request);
+    let waiting = &WaitProgress::new(request);
     let attempt = &attempt;
     let sessions = Sessions::new(common, request.lease, |cause: &str| waiting.show_outage(cause));
     let attempt = |client: LockClient| async move {
@@ -172,14 +172,14 @@ async fn acquire_permit(
     name: &LockName,
     size: PermitSize,
     limit: Wait,
-    waiting: &Waiting<'_>,
+    waiting: &WaitProgress<'_>,
 ) -> Result<Permit, NotAcquired> {
     let semaphore = client.semaphore(name.as_str(), size.limit())?.with_weight(size.weight())?;
     if limit == Wait::Try {
         return match semaphore.try_acquire().await {
             Ok(Some(permit)) => Ok(permit),
             Ok(None) => Err(waiting.in_use(client).await),
-            Err(PermitError::Acquire(AcquireError::Timeout { reason, .. })) => Err(waiting.unanswered(reason)),
+            Err(PermitError::Acquire(AcquireError::Timeout { reason, .. })) => Err(waiting.unanswered_error(reason)),
             Err(error) => Err(error.into()),
         };
     }
@@ -194,7 +194,7 @@ async fn acquire_permit(
 async fn acquire_locks(
     client: &LockClient,
     request: &LockRequest<'_>,
-    waiting: &Waiting<'_>,
+    waiting: &WaitProgress<'_>,
 ) -> Result<(Vec<LockGuard>, bool), NotAcquired> {
     borrow(client, request).await?;
     let (mut guards, is_claimed) = match request.ticket {
@@ -202,13 +202,13 @@ async fn acquire_locks(
             // A claim only waits for the cluster, never for a holder. Its timeout is at least one lease, even if the
             // request has used up its time for waiting for a primary.
             let limit = request.outage_limit(waiting.since).left().max(client.lease());
-            (vec![claimed(ticket, client.claim_timeout(ticket, limit).await)?], true)
+            (vec![map_claim_result(ticket, client.claim_timeout(ticket, limit).await)?], true)
         }
         // The transfer may not have reached the cluster yet, so the claim is retried. The ticket may also be spent, so
         // an ordinary acquire runs concurrently (C13 in docs/clients/contract.md).
         Some(ticket) => tokio::select! {
             biased;
-            guard = client.keep_claiming(ticket) => (vec![claimed(ticket, guard)?], true),
+            guard = client.keep_claiming(ticket) => (vec![map_claim_result(ticket, guard)?], true),
             guards = acquire_in(client, request, waiting) => (guards?, false),
         },
         None => (acquire_in(client, request, waiting).await?, false),
@@ -272,7 +272,7 @@ async fn publish(guard: &LockGuard, value: &LockValue) -> Result<(), NotAcquired
 async fn acquire_in(
     client: &LockClient,
     request: &LockRequest<'_>,
-    waiting: &Waiting<'_>,
+    waiting: &WaitProgress<'_>,
 ) -> Result<Vec<LockGuard>, NotAcquired> {
     // Two kinds of request start with try-acquires: `--try` for one lock, and a request for any of several locks. If
     // the latter joined all queues at once, it would be granted every free lock, and briefly keep it from others.
@@ -290,7 +290,7 @@ async fn acquire_in(
         match try_any(client, request.names, request.mode, tries_held, is_overdue).await {
             Ok(Some(guard)) => return Ok(vec![guard]),
             Err(AcquireError::Timeout { reason, .. }) if is_try => {
-                return Err(waiting.unanswered(reason));
+                return Err(waiting.unanswered_error(reason));
             }
             // A timeout means an outage. A request that may wait does so in the queues.
             Ok(None) | Err(AcquireError::Timeout { .. }) => {}
@@ -309,7 +309,7 @@ async fn acquire_in(
 }
 
 /// A claim never waits for another holder, so a timeout means an outage.
-fn claimed(ticket: &Ticket, result: Result<LockGuard, ClaimError>) -> Result<LockGuard, NotAcquired> {
+fn map_claim_result(ticket: &Ticket, result: Result<LockGuard, ClaimError>) -> Result<LockGuard, NotAcquired> {
     result.map_err(|error| {
         let status = match error {
             ClaimError::Acquire(AcquireError::Timeout { .. }) => {

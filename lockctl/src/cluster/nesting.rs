@@ -32,7 +32,7 @@ pub(crate) struct OuterRun {
 
 /// Returns the variable to pass to the command of a run that holds what `request` asks for.
 pub(crate) fn variable(client: &LockClient, request: &LockRequest<'_>, common: &Common) -> (&'static str, String) {
-    let mut runs = inherited();
+    let mut runs = outer_runs();
     runs.push(OuterRun {
         cluster: common.cluster.fingerprint(),
         session: client.session(),
@@ -48,7 +48,7 @@ pub(crate) fn variable(client: &LockClient, request: &LockRequest<'_>, common: &
 /// Attributes this session's waits to the nearest enclosing run in the same cluster. If the request could never be
 /// granted, returns the reason instead.
 pub(super) async fn enter(client: &LockClient, request: &LockRequest<'_>, common: &Common) -> Result<(), String> {
-    let mut runs = inherited();
+    let mut runs = outer_runs();
     runs.retain(|run| run.cluster == common.cluster.fingerprint());
     // Choose the parent before the next filter, which is only needed for rejecting a request. A wrong parent affects no
     // lock, and the cluster ignores a parent whose session has ended.
@@ -78,7 +78,7 @@ pub(super) async fn enter(client: &LockClient, request: &LockRequest<'_>, common
 }
 
 /// The runs that enclose this process, outermost first. Some may have exited.
-pub(crate) fn inherited() -> Vec<OuterRun> {
+pub(crate) fn outer_runs() -> Vec<OuterRun> {
     std::env::var(VARIABLE).ok().and_then(|value| serde_json::from_str(&value).ok()).unwrap_or_default()
 }
 

@@ -133,7 +133,7 @@ pub(crate) fn reason(address: &str, error: &QueryError) -> String {
 /// Dead sessions with retained locks, and whether there are more. Empty if the primary does not respond.
 pub(crate) async fn retained_locks(cluster: &Cluster, tls: Option<&Tls>) -> (Vec<RetainedLocks>, bool) {
     let Some(primary) = cluster.primary() else { return Default::default() };
-    if !cluster.verdict().serves {
+    if !cluster.verdict().is_serving {
         return Default::default();
     }
     match timeout(cluster.timeout, member_kept(primary, tls)).await {
@@ -169,7 +169,7 @@ pub(crate) struct ClusterSnapshot {
 }
 
 impl Observer {
-    pub(crate) async fn look(&mut self, common: &Common) -> ClusterSnapshot {
+    pub(crate) async fn poll(&mut self, common: &Common) -> ClusterSnapshot {
         let mut cluster = gather(common).await;
         if self.setup_checked_at.is_none_or(|at| at.elapsed() > SETUP_INTERVAL) && cluster.has_any_response() {
             self.setup_warnings = setup_warnings(&cluster, common).await;

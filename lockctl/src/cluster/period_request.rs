@@ -17,7 +17,7 @@ use crate::cluster::held_locks::HeldLocks;
 use crate::cluster::lock_request::{LockRequest, borrow, in_session, wait_for_fresh_lease};
 use crate::cluster::nesting;
 use crate::cluster::session::{NotAcquired, close};
-use crate::cluster::waiting::Waiting;
+use crate::cluster::waiting::WaitProgress;
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::say;
@@ -60,7 +60,7 @@ impl Skip {
     }
 
     /// The exit status. It is 0 only if another run explains the skip, or the cluster reports the missed start.
-    pub(crate) fn exit(&self, period: Period) -> u8 {
+    pub(crate) fn exit_status(&self, period: Period) -> u8 {
         match self {
             Skip::Done { mark: run, .. } | Skip::Active { run, .. } if has_other_schedule(run, period) => {
                 exit::OTHER_SCHEDULE
@@ -110,14 +110,15 @@ pub(crate) async fn begin(
 
     let period_end = UNIX_EPOCH.checked_add(Duration::from_millis(once.period.until_ms()));
     let request = &LockRequest { period_end, ..*request };
-    let attempt = async |client: &LockClient, waiting: &Waiting<'_>| match nesting::enter(client, request, common).await
+    let attempt = async |client: &LockClient, waiting: &WaitProgress<'_>| match nesting::enter(client, request, common)
+        .await
     {
         Ok(()) => begin_in(client, once, request, waiting).await,
         Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_ACQUIRED, reason))),
         // A job's command can invoke its own command line again, which is a normal skip.
         Err(reason) => {
             let latest = client.latest_run(request.names[0].as_str()).await?;
-            if Skip::for_lock_in_use(latest, None, once.period).exit(once.period) == exit::OK {
+            if Skip::for_lock_in_use(latest, None, once.period).exit_status(once.period) == exit::OK {
                 Ok(Err(Skip::Nested(reason)))
             } else {
                 Err(NotAcquired::Failed(Failure::new(exit::NOT_ACQUIRED, reason)))
@@ -144,7 +145,7 @@ async fn begin_in(
     client: &LockClient,
     once: &RunRequest,
     request: &LockRequest<'_>,
-    waiting: &Waiting<'_>,
+    waiting: &WaitProgress<'_>,
 ) -> Result<Result<(Run, Option<Mark>, Unused), Skip>, NotAcquired> {
     borrow(client, request).await?;
     let (mut guard, unused, latest) = match acquire_if_due(client, once, request, waiting).await? {
@@ -173,7 +174,7 @@ async fn acquire_if_due(
     client: &LockClient,
     once: &RunRequest,
     request: &LockRequest<'_>,
-    waiting: &Waiting<'_>,
+    waiting: &WaitProgress<'_>,
 ) -> Result<Due, NotAcquired> {
     let wait = match request.limit.since(waiting.since) {
         Wait::AtMost(left) => left,
@@ -184,7 +185,7 @@ async fn acquire_if_due(
         failure = waiting.report_until(client, Wait::Unlimited), if !wait.is_zero() => return Err(failure),
     };
     due.map_err(|error| match error {
-        AcquireError::Timeout { reason, .. } => waiting.unanswered(reason),
+        AcquireError::Timeout { reason, .. } => waiting.unanswered_error(reason),
         error => error.into(),
     })
 }
@@ -198,7 +199,7 @@ fn begin_failure(once: &RunRequest, error: OnceError) -> NotAcquired {
     } else {
         ""
     };
-    let Failure { exit, line, .. } = error.into();
+    let Failure { exit_status: exit, line, .. } = error.into();
     let failure = Failure::new(exit, format!("the command was not started{doubt}: {line}"));
     // If this attempt is in doubt, a retry could find its mark, and report a normal skip.
     if is_unanswered && !is_in_doubt { NotAcquired::Unanswered(failure) } else { NotAcquired::Failed(failure) }
@@ -216,7 +217,7 @@ pub(crate) async fn end(held: &HeldLocks, outcome: RunOutcome) -> Result<(), Fai
 
 /// Handles a failure of [`end`]. Fails only if a successful run's mark depends on the report.
 pub(crate) fn handle_report_failure(once: &RunRequest, outcome: RunOutcome, failure: Failure) -> Result<(), Failure> {
-    let Failure { exit, line, .. } = failure;
+    let Failure { exit_status: exit, line, .. } = failure;
     if once.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
         let line = format!(
             "the command succeeded, but its success may not have been recorded, so the job may run \
@@ -278,7 +279,7 @@ mod tests {
         let part = Period::new(hour.from_ms() + 1, hour.until_ms()).expect("a period");
         let done = |is_active| Skip::Done { mark: mark("job"), is_active };
         for skip in [done(false), done(true), Skip::Active { run: mark("job"), holder: None }] {
-            assert_eq!((skip.exit(hour), skip.exit(part)), (0, 78), "{skip:?}");
+            assert_eq!((skip.exit_status(hour), skip.exit_status(part)), (0, 78), "{skip:?}");
         }
     }
 }

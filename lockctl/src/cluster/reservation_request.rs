@@ -5,7 +5,7 @@ use lock_client::reservation::{ReservationAnswer, Reserved, Take};
 
 use crate::cluster::lock_request::{LockRequest, acquire_holds, in_session};
 use crate::cluster::session::{NotAcquired, client_name, close};
-use crate::cluster::waiting::Waiting;
+use crate::cluster::waiting::WaitProgress;
 use crate::cluster::{reservation_warnings, waiting_takes};
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
@@ -21,7 +21,7 @@ pub(crate) async fn reserve(
     // `unreserve` finds the waiting request by this name.
     let session_name = waiting_takes::name_prefix(&take.holder) + &client_name(common);
     let common = &Common { client_name: Some(session_name), ..common.clone() };
-    let attempt = async |client: &LockClient, waiting: &Waiting<'_>| {
+    let attempt = async |client: &LockClient, waiting: &WaitProgress<'_>| {
         let failure = match client.reserve_after(take, acquire_holds(client, request, common, waiting)).await?.0 {
             ReservationAnswer::Reserved(reserved) => return Ok(reserved),
             ReservationAnswer::LimitReached(limit) => Failure::new(exit::UNAVAILABLE, limit),

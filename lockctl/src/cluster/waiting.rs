@@ -33,7 +33,7 @@ const LOCKS_SHOWN_MAX: usize = 3;
 /// The progress report for one wait. On a terminal, it is a single line that is updated in place. Otherwise, it is
 /// printed once.
 #[derive(Debug)]
-pub(crate) struct Waiting<'a> {
+pub(crate) struct WaitProgress<'a> {
     names: &'a [LockName],
     takes_any: bool,
     /// Weight and limit of a request for a permit of a semaphore. `None` for a request for locks.
@@ -52,7 +52,7 @@ struct QueueState {
     blocked_by: Option<String>,
 }
 
-impl<'a> Waiting<'a> {
+impl<'a> WaitProgress<'a> {
     pub(crate) fn new(request: &LockRequest<'a>) -> Self {
         let names = request.names;
         let permit = request.permit;
@@ -60,7 +60,7 @@ impl<'a> Waiting<'a> {
         let takes_any = request.takes_any && names.len() > 1;
         let is_quiet = request.is_quiet;
         let is_shown = Cell::new(is_quiet && !at_terminal);
-        Waiting { names, takes_any, permit, at_terminal, is_quiet, is_shown, since: Instant::now() }
+        WaitProgress { names, takes_any, permit, at_terminal, is_quiet, is_shown, since: Instant::now() }
     }
 
     /// Time since the request.
@@ -96,7 +96,7 @@ impl<'a> Waiting<'a> {
                 Ok(queued) => queued,
                 // The session has ended, so the request will fail as well and report the reason.
                 Err(QueryError::Closed) => continue,
-                Err(error) if time_past_limit.is_some() => return self.unanswered(&error.to_string()),
+                Err(error) if time_past_limit.is_some() => return self.unanswered_error(&error.to_string()),
                 Err(_) => {
                     self.show_outage("");
                     continue;
@@ -113,7 +113,7 @@ impl<'a> Waiting<'a> {
                 // The limit counts from the first request, whereas `began` counts from this call. A request that is
                 // retried after the limit, for example after an outage, still gets `ENQUEUE_TIMEOUT`.
                 if time_past_limit > ENQUEUE_TIMEOUT && began.elapsed() > ENQUEUE_TIMEOUT {
-                    return self.unanswered("the cluster has not accepted the request");
+                    return self.unanswered_error("the cluster has not accepted the request");
                 }
             }
 
@@ -143,7 +143,7 @@ impl<'a> Waiting<'a> {
     }
 
     /// The error for when the cluster has not said whether the locks are in use.
-    pub(crate) fn unanswered(&self, why: &str) -> NotAcquired {
+    pub(crate) fn unanswered_error(&self, why: &str) -> NotAcquired {
         let subject = self.subject("is", "are");
         let waited = readable(self.elapsed());
         let line = format!("could not determine within {waited} whether {subject} in use: {why}");

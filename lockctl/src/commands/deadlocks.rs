@@ -8,7 +8,7 @@ use lock_client::{Deadlock, SessionId, WaitLink};
 use serde::Serialize;
 
 use crate::cluster::session::ask;
-use crate::commands::parties::{PartyJson, ResourceJson, wait, who};
+use crate::commands::parties::{PartyJson, ResourceJson, describe_party, wait};
 use crate::options::arguments::Common;
 use crate::output::failure::{Failure, exit};
 use crate::output::table::Layout;
@@ -71,7 +71,7 @@ fn text(cycles: &[Deadlock], layout: Layout) -> String {
     for (cycle, number) in cycles.iter().zip(1..) {
         text += &format!("possible deadlock {number} of {}:\n", cycles.len());
         for (link, inner) in links(cycle) {
-            let blocker = who(&link.blocker);
+            let blocker = describe_party(&link.blocker);
             let since = readable_ms(link.blocker.since_ms);
             text += &layout.wrap_indented(2, &wait(&link.waiter, &link.resource));
             text += &layout.wrap_indented(

@@ -148,7 +148,7 @@ impl Report {
                     self.ended.push(Ended { session, withheld_ms: Some(lease_left_ms) });
                 }
                 // A definite failure of another request must not hide this one.
-                Err(unknown) if unknown.check.is_some() => {
+                Err(unknown) if unknown.check_command.is_some() => {
                     self.unknown.push(session);
                     result = Err(unknown);
                 }

@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn a_rejection_ends_with_its_own_remedy() {
         let refusal = failure(QueryError::Refused("run 'lockctl end-session 3' instead".into()));
-        assert!(refusal.exit == 69 && refusal.line.ends_with("instead"), "{refusal:?}");
+        assert!(refusal.exit_status == 69 && refusal.line.ends_with("instead"), "{refusal:?}");
         assert!(failure(QueryError::Closed).line.contains("'lockctl status'"));
     }
 

@@ -21,7 +21,7 @@ pub(crate) async fn check(name: &LockName, common: &Common) -> Result<u8, Failur
 /// Only the cluster can tell, because a daemon such as tmux passes on the variables of a run that exited long ago.
 async fn is_held_by_enclosing_run(name: &LockName, common: &Common) -> Result<bool, Failure> {
     // The command's variables, such as its token, come from the innermost run.
-    let Some(run) = nesting::inherited().pop() else { return Ok(false) };
+    let Some(run) = nesting::outer_runs().pop() else { return Ok(false) };
     if !run.names.contains(name) {
         return Ok(false);
     }

@@ -41,7 +41,7 @@ pub(super) async fn wait_for(options: &Wait, is_new: bool, common: &Common) -> R
         }
 
         let verdict = cluster.verdict_for_operators();
-        let missing = if verdict.serves {
+        let missing = if verdict.is_serving {
             // Set the target only once, because a backup in a busy cluster is always slightly behind.
             let needed_op = *needed_op.get_or_insert(cluster.commit_op());
             members_not_in_sync(&cluster, options.id, needed_op)?

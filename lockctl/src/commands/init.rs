@@ -47,7 +47,7 @@ pub(crate) async fn run(options: &Init, common: &Common) -> Result<u8, Failure> 
 struct Code<'a> {
     text: &'a str,
     /// Tells the operator why an unfinished attempt must be repeated.
-    repeat: String,
+    repeat_hint: String,
 }
 
 async fn create_cluster_and_delete(
@@ -58,7 +58,7 @@ async fn create_cluster_and_delete(
     common: &Common,
 ) -> Result<(), Failure> {
     let repeat = format!("run this command again to finish the setup and delete {}", file.display());
-    create_cluster(Some(&Code { text, repeat }), options, begun, common).await?;
+    create_cluster(Some(&Code { text, repeat_hint: repeat }), options, begun, common).await?;
     fs::remove_file(file).map_err(|error| {
         Failure::system(format!(
             "the cluster exists, but {} could not be deleted ({error}); delete the file manually so that it cannot be \
@@ -102,7 +102,7 @@ async fn create_cluster(
             if is_accepted && !has_announced_creation {
                 has_announced_creation = true;
                 match code {
-                    Some(code) => say(&format!("creating the cluster; if interrupted, {}", code.repeat)),
+                    Some(code) => say(&format!("creating the cluster; if interrupted, {}", code.repeat_hint)),
                     None => say("creating the cluster"),
                 }
             }
@@ -119,7 +119,7 @@ async fn create_cluster(
                 failure = unknown.with_hint("every member must be running and listed in --endpoints");
             }
             if let Some(code) = code {
-                failure = failure.with_hint(&code.repeat);
+                failure = failure.with_hint(&code.repeat_hint);
             }
             return Err(failure);
         }

@@ -88,7 +88,7 @@ pub(crate) async fn list(options: &Marks, common: &Common) -> Result<u8, Failure
     // misleading.
     let client = operator(common).await?;
     let layout = layout(true);
-    let mut table = Table::new(&shown(COLUMNS, options.wide));
+    let mut table = Table::new(&visible_columns(COLUMNS, options.wide));
     let mut last_name = None;
     let mut is_array_open = false;
     loop {
@@ -98,7 +98,7 @@ pub(crate) async fn list(options: &Marks, common: &Common) -> Result<u8, Failure
             print(&array_elements(&entries, options, &mut is_array_open)?)?;
         } else {
             for state in &entries {
-                table.styled_row(state.style(), shown(state.cells(), options.wide));
+                table.styled_row(state.style(), visible_columns(state.cells(), options.wide));
             }
             // Render the header after adding the first rows, because they determine the column widths.
             let header = if is_first_page { table.header(layout) } else { String::new() };
@@ -141,7 +141,7 @@ fn array_elements(page: &[JobState], options: &Marks, is_array_open: &mut bool) 
 }
 
 /// Returns the titles or cells of the columns that the table shows.
-fn shown<T>(columns: [T; COLUMNS.len()], is_wide: bool) -> Vec<T> {
+fn visible_columns<T>(columns: [T; COLUMNS.len()], is_wide: bool) -> Vec<T> {
     (0..).zip(columns).filter(|(at, _)| is_wide || !WIDE.contains(at)).map(|(_, column)| column).collect()
 }
 
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_mark_is_one_line_or_one_object_with_the_documented_keys() {
-        let line = shown(state(RunOutcome::Lost, 0).cells(), false).join("  ");
+        let line = visible_columns(state(RunOutcome::Lost, 0).cells(), false).join("  ");
         assert_eq!(line, "'a b'  1970-01-01T01:00:02Z  1970-01-01T02:00:00Z  cron on db1  lost  0 * * * * UTC");
         assert_eq!(
             serde_json::to_string(&MarkJson::from(&mark("a"))).expect("plain data"),

@@ -244,7 +244,7 @@ fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<Stri
 
     // An outage is no reason to reject the removal, because `apply_change` waits for a primary. Other members may be in
     // sync by then, so the last check is left to that primary.
-    if !cluster.verdict().serves {
+    if !cluster.verdict().is_serving {
         return None;
     }
     // Only removing an in-sync member can cost us the majority. Other removals skip this check, because `voters` can be

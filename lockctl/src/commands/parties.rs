@@ -112,7 +112,7 @@ pub(super) fn resource(resource: &Resource) -> String {
 }
 
 /// "indexer-7 (host db1, pid 42, session 3)".
-pub(super) fn who(party: &Party) -> String {
+pub(super) fn describe_party(party: &Party) -> String {
     one_line(&format!("{} (host {}, pid {}, session {})", party.client, party.host, party.pid, party.session))
 }
 
@@ -126,7 +126,7 @@ pub(super) fn share(party: &Party) -> String {
 
 /// "web (...) has waited 1.5 s for lock a".
 pub(super) fn wait(waiter: &Party, wanted: &Resource) -> String {
-    format!("{} has waited {} for {}", who(waiter), readable_ms(waiter.since_ms), resource(wanted))
+    format!("{} has waited {} for {}", describe_party(waiter), readable_ms(waiter.since_ms), resource(wanted))
 }
 
 /// "will be released in 9 min 58 s unless its transfer ticket is claimed".

@@ -146,7 +146,7 @@ pub(crate) async fn watch(
             },
             update = async { ticks.tick().await; next_text().await } => match update {
                 Ok(new_text) => text = new_text,
-                Err(failure) if failure.exit != exit::UNAVAILABLE => return Err(failure),
+                Err(failure) if failure.exit_status != exit::UNAVAILABLE => return Err(failure),
                 Err(outage) if is_terminal => text = layout(false).wrap(&outage.line),
                 Err(outage) => {
                     // Nothing is written to standard output in this case, so only this check can notice a closed pipe.

@@ -140,7 +140,7 @@ impl Backend for ClusterAccess {
 
     /// Asks the members for their state, and returns the summary for the HTTP status and the web page.
     async fn overview(&mut self) -> Overview {
-        let ClusterSnapshot { cluster, activity, rates } = self.observer.look(&self.common).await;
+        let ClusterSnapshot { cluster, activity, rates } = self.observer.poll(&self.common).await;
         let verdict = cluster.verdict_for_clients();
         let commit_op = cluster.commit_op();
         let summary = if cluster.has_any_response() {
@@ -162,7 +162,7 @@ impl Backend for ClusterAccess {
             durability: member.durability.clone(),
         });
         Overview {
-            serving: verdict.serves,
+            serving: verdict.is_serving,
             summary,
             warnings: cluster.warnings(),
             view: cluster.status.view.as_ref().map(|view| view.id),

@@ -249,7 +249,7 @@ async fn primary(common: &Common) -> Result<String, Failure> {
     loop {
         let cluster = gather(common).await;
         let verdict = cluster.verdict_for_operators();
-        if verdict.serves
+        if verdict.is_serving
             && let Some(primary) = cluster.primary()
         {
             return Ok(primary.to_owned());

@@ -59,7 +59,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
 
     check_answered(&cluster, begun.elapsed(), common).await?;
     let verdict = cluster.verdict_for_clients();
-    if verdict.serves {
+    if verdict.is_serving {
         Ok(exit::OK)
     } else if common.json {
         Err(Failure::new(exit::UNAVAILABLE, &verdict.lines[0]))
@@ -120,9 +120,9 @@ async fn check_answered(cluster: &Cluster, waited: Duration, common: &Common) ->
 async fn watch(options: &Status, common: &Common) -> Result<u8, Failure> {
     let mut observer = Observer::default();
     let look = async || {
-        let ClusterSnapshot { cluster, activity, rates } = observer.look(common).await;
+        let ClusterSnapshot { cluster, activity, rates } = observer.poll(common).await;
         if common.json {
-            json(&object(&cluster, activity, rates))
+            json(&status_json(&cluster, activity, rates))
         } else {
             Ok(text(&cluster, activity, rates, options))
         }
@@ -130,7 +130,7 @@ async fn watch(options: &Status, common: &Common) -> Result<u8, Failure> {
     screen::watch(options.watch.interval, common, look).await
 }
 
-fn object(
+fn status_json(
     cluster: &Cluster,
     activity: Option<Activity>,
     (ops, grants): (Option<u64>, Option<u64>),

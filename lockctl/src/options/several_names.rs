@@ -54,7 +54,7 @@ fn count_names(beginning: &[OsString]) -> Option<usize> {
 
 /// Formats the `arguments` as they would be typed in a shell.
 fn command_line(arguments: &[OsString]) -> String {
-    let words = arguments.iter().skip(1).map(|word| shell_word(secret::shown(&word.to_string_lossy())));
+    let words = arguments.iter().skip(1).map(|word| shell_word(secret::redacted(&word.to_string_lossy())));
     format!("lockctl {}", words.collect::<Vec<_>>().join(" "))
 }
 

@@ -75,7 +75,7 @@ struct CommandLine<'a> {
     /// Whether the line contains `--`, after which `run` expects the user's command.
     has_separator: bool,
     /// The option or other word that the parser did not expect. `None` for other kinds of error.
-    unknown: Option<String>,
+    unexpected_word: Option<String>,
 }
 
 impl<'a> CommandLine<'a> {
@@ -99,7 +99,7 @@ impl<'a> CommandLine<'a> {
             ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg).map(ToString::to_string),
             _ => None,
         };
-        CommandLine { arguments, error, root, innermost, path, command, has_separator, unknown }
+        CommandLine { arguments, error, root, innermost, path, command, has_separator, unexpected_word: unknown }
     }
 
     /// Returns a message if the first command does not exist, but the user's intent is clear.
@@ -121,7 +121,7 @@ impl<'a> CommandLine<'a> {
 
     /// Returns a message if the parser mistook an option's value for a short option, as in `--value -x`.
     fn explain_dashed_value(&self) -> Option<String> {
-        let unknown = self.unknown.as_deref()?;
+        let unknown = self.unexpected_word.as_deref()?;
         let (option, value) = dashed_value(self.arguments, unknown, [self.root, self.innermost])?;
 
         // Advising '=' is useless if the value is invalid in that form too, such as a negative duration.
@@ -139,7 +139,7 @@ impl<'a> CommandLine<'a> {
         if self.command != "acquire" {
             return None;
         }
-        let word = self.unknown.as_deref()?;
+        let word = self.unexpected_word.as_deref()?;
         let long_name = word.strip_prefix("--")?;
         let run = self.root.find_subcommand("run")?;
         if !run.get_arguments().any(|option| option.get_long() == Some(long_name)) {
@@ -155,7 +155,7 @@ impl<'a> CommandLine<'a> {
         {
             return format!("missing argument: {missing}");
         }
-        let Some(argument) = &self.unknown else { return parser_message(self.error) };
+        let Some(argument) = &self.unexpected_word else { return parser_message(self.error) };
         if !argument.starts_with('-') {
             return format!("unexpected argument '{argument}'");
         }
@@ -186,7 +186,7 @@ impl<'a> CommandLine<'a> {
         if !matches!(self.command, "run" | "acquire") {
             return None;
         }
-        let option = self.unknown.as_deref()?;
+        let option = self.unexpected_word.as_deref()?;
 
         // In `run NAME ./job -s`, the option belongs to the job, because it is preceded by more than just `run NAME`.
         if self.is_run_without_separator() && self.words_before(option) > 2 {
@@ -206,10 +206,10 @@ impl<'a> CommandLine<'a> {
     /// Returns advice for a missing or unexpected word, if we have any for this command.
     fn remedy(&self) -> Option<String> {
         let lacks_argument = self.error.kind() == ErrorKind::MissingRequiredArgument;
-        if self.is_run_without_separator() && (self.unknown.is_some() || lacks_argument) {
+        if self.is_run_without_separator() && (self.unexpected_word.is_some() || lacks_argument) {
             return Some("put '--' before the command: lockctl run NAME -- COMMAND".to_owned());
         }
-        if let Some(word) = &self.unknown {
+        if let Some(word) = &self.unexpected_word {
             return remedy_for_unknown_word(self.command, word);
         }
 

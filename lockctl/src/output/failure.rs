@@ -47,10 +47,10 @@ pub(crate) const SEE_STATUS: &str = "; check the cluster with 'lockctl status'";
 /// An exit status and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
-    pub(crate) exit: u8,
+    pub(crate) exit_status: u8,
     pub(crate) line: String,
     /// If the outcome of a change is unknown, the command that shows it.
-    pub(crate) check: Option<String>,
+    pub(crate) check_command: Option<String>,
     /// Position in `line` of the "; " that precedes the hint.
     hint_at: Option<usize>,
 }
@@ -61,13 +61,13 @@ impl Failure {
         // Hide secrets only in the messages that repeat settings. The others contain lock names, which are public and
         // can look random.
         Failure {
-            exit,
+            exit_status: exit,
             line: if matches!(exit, exit::USAGE | exit::SYSTEM | exit::NOT_FOUND) {
                 secret::hide_in(&line)
             } else {
                 line
             },
-            check: None,
+            check_command: None,
             hint_at: None,
         }
     }
@@ -82,7 +82,7 @@ impl Failure {
 
     /// Exits without a message.
     pub(crate) fn quiet(exit: u8) -> Self {
-        Failure { exit, line: String::new(), check: None, hint_at: None }
+        Failure { exit_status: exit, line: String::new(), check_command: None, hint_at: None }
     }
 
     /// Appends a remedy, which a terminal shows on a second line.
@@ -102,7 +102,7 @@ impl Failure {
 
     /// The value of the JSON key `outcome`, which is only present if the outcome is unknown.
     pub(crate) fn outcome(&self) -> Option<&'static str> {
-        self.check.as_ref().map(|_| "unknown")
+        self.check_command.as_ref().map(|_| "unknown")
     }
 
     /// A signal interrupted the wait for a lock.
@@ -211,16 +211,16 @@ mod tests {
     #[test]
     fn each_error_has_the_exit_status_documented_in_the_help() {
         let timeout = AcquireError::Timeout { waited: Duration::from_secs(1), reason: "others hold it" };
-        assert_eq!(Failure::from(timeout).exit, 75);
-        assert_eq!(Failure::from(AcquireError::Limit("full".into())).exit, 69);
-        assert_eq!(Failure::from(AcquireError::Denied("client a may not".into())).exit, 77);
-        assert_eq!(Failure::from(QueryError::Denied("client a may not".into())).exit, 77);
-        assert_eq!(Failure::from(AcquireError::SessionLost).exit, 69);
-        assert_eq!(Failure::from(ConnectError::NoEndpoint).exit, 2);
-        assert_eq!(Failure::from(QueryError::Closed).exit, 69);
+        assert_eq!(Failure::from(timeout).exit_status, 75);
+        assert_eq!(Failure::from(AcquireError::Limit("full".into())).exit_status, 69);
+        assert_eq!(Failure::from(AcquireError::Denied("client a may not".into())).exit_status, 77);
+        assert_eq!(Failure::from(QueryError::Denied("client a may not".into())).exit_status, 77);
+        assert_eq!(Failure::from(AcquireError::SessionLost).exit_status, 69);
+        assert_eq!(Failure::from(ConnectError::NoEndpoint).exit_status, 2);
+        assert_eq!(Failure::from(QueryError::Closed).exit_status, 69);
         let unreachable = ConnectError::NoPrimary { waited: Duration::from_secs(5), tried: vec![] };
-        assert_eq!(Failure::from(unreachable).exit, 69);
-        assert_eq!(Failure::signal(15).exit, 143);
+        assert_eq!(Failure::from(unreachable).exit_status, 69);
+        assert_eq!(Failure::signal(15).exit_status, 143);
     }
 
     #[test]
@@ -240,7 +240,7 @@ mod tests {
         for row in refusals {
             let endpoint = "localhost:1".parse().expect("an address");
             let error = ConnectError::Refused(lock_client::Tried::new(endpoint, row[2].into()));
-            assert_eq!(Failure::from(error).exit, if row[0] == "no-rule" { 77 } else { 69 }, "{row:?}");
+            assert_eq!(Failure::from(error).exit_status, if row[0] == "no-rule" { 77 } else { 69 }, "{row:?}");
         }
     }
 }

@@ -60,17 +60,17 @@ pub(crate) fn say_failure(failure: Failure) -> u8 {
     if !failure.line.is_empty() {
         report_with_hint("", &failure);
     }
-    failure.exit
+    failure.exit_status
 }
 
 /// Reports an unknown outcome as text and as JSON, and returns its exit status. Other failures are passed through.
 ///
 /// The JSON goes to stderr, because a script such as `reserve --json | jq -r .name` would mistake it for a result.
 pub(crate) fn report_unknown_outcome_as_json(failure: Failure) -> Result<u8, Failure> {
-    let Some(check) = &failure.check else { return Err(failure) };
+    let Some(check) = &failure.check_command else { return Err(failure) };
     say(&failure.line);
     messages::write(format!("{}\n", serde_json::json!({ "outcome": failure.outcome(), "check": check })));
-    Ok(failure.exit)
+    Ok(failure.exit_status)
 }
 
 /// Prints text to standard output.
@@ -95,7 +95,7 @@ pub(crate) fn output_result(written: std::io::Result<()>) -> Result<(), Failure>
 /// status 0 from [`output_result`] would hide that failure.
 pub(crate) fn ignore_closed_pipe(printed: Result<(), Failure>) -> Result<(), Failure> {
     match printed {
-        Err(failure) if failure.exit == exit::OK => Ok(()),
+        Err(failure) if failure.exit_status == exit::OK => Ok(()),
         other => other,
     }
 }

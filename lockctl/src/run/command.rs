@@ -28,12 +28,12 @@ use crate::run::watchdog::Watchdog;
 /// A command that has been started.
 #[derive(Debug)]
 pub(super) struct RunningCommand {
-    first: Child,
+    first_process: Child,
     processes: CommandProcesses,
     watchdog: Watchdog,
     pub(super) listener: Option<TerminalListener>,
     /// The groups and sessions that the watchdog knows about.
-    watched: Vec<GroupId>,
+    watched_groups: Vec<GroupId>,
     /// The processes signalled by the last pause or resume.
     signalled: Signalled,
 }
@@ -67,11 +67,11 @@ impl RunningCommand {
             Ok((listener, watchdog)) => {
                 processes.adoption = Some(Adoption { watchdog: watchdog.id(), inherited });
                 Ok(RunningCommand {
-                    first,
+                    first_process: first,
                     processes,
                     watchdog,
                     listener,
-                    watched: Vec::default(),
+                    watched_groups: Vec::default(),
                     signalled: Signalled::default(),
                 })
             }
@@ -125,9 +125,9 @@ impl RunningCommand {
     /// Tells the watchdog to kill these processes if `lockctl` dies.
     pub(super) fn watch(&mut self, processes: &[Descendant]) {
         let groups = self.processes.groups_of(processes);
-        if groups != self.watched {
+        if groups != self.watched_groups {
             self.watchdog.track(&groups);
-            self.watched = groups;
+            self.watched_groups = groups;
         }
     }
 
@@ -136,7 +136,7 @@ impl RunningCommand {
     pub(super) fn resume_all(&mut self, timeout: Duration, may_run: impl Fn() -> bool) {
         self.signalled = platform::continue_all(&mut self.processes.clone(), Instant::now() + timeout, &may_run);
         if may_run() {
-            self.watchdog.anchor(&[]);
+            self.watchdog.set_anchors(&[]);
         }
     }
 
@@ -155,7 +155,7 @@ impl RunningCommand {
     pub(super) fn pause(&mut self, timeout: Duration) -> bool {
         let is_paused = self.stop_all(timeout);
         if is_paused {
-            self.watchdog.anchor(&self.signalled.linked_groups());
+            self.watchdog.set_anchors(&self.signalled.linked_groups());
         }
         is_paused
     }
@@ -172,8 +172,8 @@ impl RunningCommand {
         if let Some(listener) = &self.listener {
             listener.resume();
         }
-        self.watched = processes.known_groups;
-        self.watchdog.track(&self.watched);
+        self.watched_groups = processes.known_groups;
+        self.watchdog.track(&self.watched_groups);
 
         let Some(stopped) = stopped else { return false };
         self.signalled = stopped;
@@ -219,8 +219,8 @@ impl RunningCommand {
     }
 
     /// The signal that stopped the first process. Each stop is reported once.
-    pub(super) fn stopped(&self) -> Option<Signal> {
-        stopped(self.group())
+    pub(super) fn stopping_signal(&self) -> Option<Signal> {
+        stopping_signal(self.group())
     }
 
     /// Reaps the orphans that this process has adopted, and returns the session of each.
@@ -237,7 +237,7 @@ impl RunningCommand {
     pub(super) fn release(mut self) {
         self.watchdog.stop();
         // A first process that cannot be killed is reaped by the system after we exit.
-        self.first.try_wait().ok();
+        self.first_process.try_wait().ok();
     }
 }
 
@@ -245,11 +245,11 @@ impl RunningCommand {
 fn wait_until_stopped(process: Pid) -> io::Result<()> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
     rustix::io::retry_on_intr(|| waitid(WaitId::Pid(process), options))?;
-    stopped(process);
+    stopping_signal(process);
     Ok(())
 }
 
-fn stopped(process: Pid) -> Option<Signal> {
+fn stopping_signal(process: Pid) -> Option<Signal> {
     let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
     let status = waitid(WaitId::Pid(process), options).ok().flatten()?;
     status.stopping_signal().and_then(Signal::from_named_raw)

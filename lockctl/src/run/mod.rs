@@ -77,8 +77,8 @@ fn check_and_run(options: &Run, common: &Common) -> Result<u8, Failure> {
     if let Err(failure) = program::check(program) {
         let Some(once) = once else { return Err(failure) };
         say(&failure.line);
-        record_failed_start(&once, &request, failure.exit, common);
-        return Err(Failure::quiet(failure.exit));
+        record_failed_start(&once, &request, failure.exit_status, common);
+        return Err(Failure::quiet(failure.exit_status));
     }
     descriptors::check()?;
     platform::check_visible()?;
@@ -160,7 +160,8 @@ async fn run_locked(
         Err(failure) => Err(failure),
     };
     // The first process succeeded, but left behind processes that `lockctl` had to terminate.
-    let left_running = reports.is_unfinished || (ended == Ok(Outcome::Exited(exit::OK)) && !reports.sent.is_empty());
+    let left_running =
+        reports.is_unfinished || (ended == Ok(Outcome::Exited(exit::OK)) && !reports.sent_signals.is_empty());
     // Both `--max-hold` and an expired lease give `Outcome::Lost`. That outcome is only recorded while the lease is
     // valid, because the request would otherwise wait for a cluster that is not responding.
     let is_max_hold_over = options.max_hold.is_some_and(|max_hold| begun.elapsed() >= max_hold);
@@ -207,7 +208,7 @@ async fn run_locked(
     };
     if common.json {
         let once = period.map(|period| OnceReport::new(period, None));
-        let signalled = reports.sent;
+        let signalled = reports.sent_signals;
         report(&Report { names, tokens, exit, lost, outcome, left_running, signalled, waited_ms, held_ms, slot, once });
     }
     Ok(exit)
@@ -230,7 +231,7 @@ async fn record_outcome(
 
 /// The outcome of a run in which a step after the command failed.
 fn outcome_after(failure: &Failure) -> Outcome {
-    if failure.exit == exit::LOST { Outcome::Lost } else { Outcome::Exited(failure.exit) }
+    if failure.exit_status == exit::LOST { Outcome::Lost } else { Outcome::Exited(failure.exit_status) }
 }
 
 /// With `--transfer`, parks the lock for a later run and writes its ticket. Otherwise it does nothing. SIGTERM cuts the
@@ -262,7 +263,7 @@ fn outcome_to_record(ended: &Result<Outcome, Failure>, is_held_too_long: bool) -
         Ok(Outcome::Lost) if is_held_too_long => Some(RunOutcome::Lost),
         Ok(Outcome::Lost) => None,
         Ok(Outcome::Exited(exit::OK)) => Some(RunOutcome::Succeeded),
-        Ok(Outcome::Exited(exit)) | Err(Failure { exit, .. }) => {
+        Ok(Outcome::Exited(exit)) | Err(Failure { exit_status: exit, .. }) => {
             Some(RunOutcome::Failed { status: Some((*exit).into()) })
         }
     }
@@ -281,7 +282,7 @@ fn report_failure(options: &Run, failure: Failure, waited: Duration, common: &Co
 /// Reports that a scheduled job was skipped. Returns the exit status.
 fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, common: &Common) -> u8 {
     let names = &options.names;
-    let exit = skip.exit(period);
+    let exit = skip.exit_status(period);
     if common.json {
         let once = Some(OnceReport::new(period, Some(skip)));
         report(&Report { once, ..Report::without_locks(names, exit, waited) });

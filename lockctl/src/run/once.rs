@@ -49,7 +49,7 @@ pub(super) fn skip_message(name: &LockName, period: Period, skip: &Skip) -> Stri
     };
     let consequence = match skip {
         _ if skip.has_run_of(period) => format!("; the period ends at {}", utc(period.until_ms())),
-        Skip::Done { mark, .. } if skip.exit(period) == exit::OTHER_SCHEDULE => format!(
+        Skip::Done { mark, .. } if skip.exit_status(period) == exit::OTHER_SCHEDULE => format!(
             ". That run is for {}, not for this period ({}); {SAME_SCHEDULE_REMEDY}. If you changed the schedule on purpose, \
              run: lockctl delete-mark {}",
             span(mark.period),

@@ -169,7 +169,7 @@ mod tests {
             std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).expect("a file in it");
         }
         let path = directory.path().as_os_str();
-        let exit_of = |command: &OsStr| check_in(command, Some(path)).err().map(|failure| failure.exit);
+        let exit_of = |command: &OsStr| check_in(command, Some(path)).err().map(|failure| failure.exit_status);
         assert_eq!(exit_of("good".as_ref()), None);
         assert_eq!(exit_of("bad".as_ref()), Some(126));
         assert_eq!(exit_of("none".as_ref()), Some(127));
@@ -201,7 +201,7 @@ mod tests {
             std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).expect("a file in it");
             for command in [script.as_os_str(), "script".as_ref()] {
                 let failure = check_in(command, Some(directory.path().as_os_str())).err();
-                let is_explained = |failure: Failure| failure.exit == 127 && failure.line.contains("CR LF");
+                let is_explained = |failure: Failure| failure.exit_status == 127 && failure.line.contains("CR LF");
                 assert_eq!(failure.map(is_explained), is_refused.then_some(true), "{text:?}");
             }
         }
@@ -219,7 +219,7 @@ mod tests {
         ] {
             std::fs::write(&script, text).expect("a file in it");
             let failure = exec_failed(script.as_os_str(), &missing);
-            assert!(failure.exit == 127 && failure.line.ends_with(cause), "wanted: {cause}\n{failure:?}");
+            assert!(failure.exit_status == 127 && failure.line.ends_with(cause), "wanted: {cause}\n{failure:?}");
         }
     }
 }

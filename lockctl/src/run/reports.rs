@@ -49,8 +49,8 @@ pub(super) struct Reports {
     /// With `--json`, only the final report lists the leftovers.
     is_json: bool,
     tls: Option<Tls>,
-    said: BTreeSet<&'static str>,
-    pub(super) sent: Vec<SentSignal>,
+    reported: BTreeSet<&'static str>,
+    pub(super) sent_signals: Vec<SentSignal>,
     /// Whether the run has failed under P7.
     pub(super) is_unfinished: bool,
 }
@@ -61,19 +61,19 @@ impl Reports {
     }
 
     pub(super) fn report_once(&mut self, line: &'static str) {
-        if self.said.insert(line) {
+        if self.reported.insert(line) {
             say(line);
         }
     }
 
-    pub(super) fn paused(&self) {
+    pub(super) fn report_paused(&self) {
         match self.tls.as_ref().and_then(client_expired_message) {
             Some(expiry) => say(&format!("{PAUSED}; {expiry}")),
             None => say(PAUSED),
         }
     }
 
-    pub(super) fn lingering(&self, processes: &[Descendant]) {
+    pub(super) fn report_lingering(&self, processes: &[Descendant]) {
         if !processes.is_empty() {
             say(&format!(
                 "the command has exited, but left {} running; keeping the lock and waiting up to 1 h. To avoid \
@@ -84,14 +84,14 @@ impl Reports {
         }
     }
 
-    pub(super) fn unfinished(&mut self) {
+    pub(super) fn report_unfinished(&mut self) {
         self.is_unfinished = true;
         if !self.is_json {
             say("the run failed, because some of the command's processes were terminated before they had finished");
         }
     }
 
-    pub(super) fn sigterm(&mut self, cause: Cause, includes_daemons: bool, processes: &[&Descendant]) {
+    pub(super) fn report_sigterm(&mut self, cause: Cause, includes_daemons: bool, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
             Cause::Leftovers if includes_daemons => (
                 "the command was aborted by a timeout or signal, so its daemons must stop too",
@@ -102,41 +102,52 @@ impl Reports {
                 "; raise --linger to let them finish, or start daemons with 'setsid -f PROGRAM >/dev/null 2>&1'",
             ),
             Cause::MaxHold => ("--max-hold has expired", ""),
-            Cause::Lease | Cause::NoPause | Cause::Sigterm => {
+            Cause::Lease | Cause::PauseFailed | Cause::Sigterm => {
                 ("the lease could not be renewed", " before the lock is lost")
             }
         };
         if processes.is_empty() && cause != Cause::Leftovers {
             say(&format!("{reason}: the command has already received SIGTERM"));
         }
-        self.signal("SIGTERM", cause, processes, reason, remedy);
+        self.report_signal("SIGTERM", cause, processes, reason, remedy);
     }
 
     pub(super) fn missed_sigterm(&mut self, processes: &[&Descendant]) {
-        self.signal("SIGTERM", Cause::Leftovers, processes, "the command exited after SIGTERM", "");
+        self.report_signal("SIGTERM", Cause::Leftovers, processes, "the command exited after SIGTERM", "");
     }
 
-    pub(super) fn sigkill(&mut self, cause: Cause, held: &HeldLocks, processes: &[&Descendant]) {
+    pub(super) fn report_sigkill(&mut self, cause: Cause, held: &HeldLocks, processes: &[&Descendant]) {
         let (reason, remedy) = match cause {
             Cause::Leftovers if held.valid_for() <= KILL_MARGIN => ("the command exited during an outage", ""),
             Cause::Leftovers => ("some processes outlived the command", "; raise --linger to let them finish"),
             _ if held.valid_for() > KILL_MARGIN => ("--grace has expired", ""),
             Cause::Sigterm => ("lockctl received SIGTERM while the command was paused", ""),
             Cause::MaxHold => ("--max-hold has expired", ""),
-            Cause::Lease | Cause::NoPause => ("the lock is lost", ""),
+            Cause::Lease | Cause::PauseFailed => ("the lock is lost", ""),
         };
-        self.signal("SIGKILL", cause, processes, reason, remedy);
+        self.report_signal("SIGKILL", cause, processes, reason, remedy);
     }
 
     /// Records for `--json` that these processes are being signalled, and tells the user.
-    fn signal(&mut self, signal: &'static str, cause: Cause, processes: &[&Descendant], reason: &str, remedy: &str) {
+    fn report_signal(
+        &mut self,
+        signal: &'static str,
+        cause: Cause,
+        processes: &[&Descendant],
+        reason: &str,
+        remedy: &str,
+    ) {
         if processes.is_empty() {
             return;
         }
         // The signal does not reach another user's process.
         let reached: Vec<_> = processes.iter().copied().filter(|it| it.process.can_be_signalled()).collect();
         for it in &reached {
-            self.sent.push(SentSignal { pid: it.process.id.as_raw_pid(), name: it.process.name.clone(), signal });
+            self.sent_signals.push(SentSignal {
+                pid: it.process.id.as_raw_pid(),
+                name: it.process.name.clone(),
+                signal,
+            });
         }
 
         if reached.is_empty() {
@@ -161,7 +172,7 @@ impl Reports {
     ///
     /// `cause` is why `lockctl` terminated the command, or `None` if it exited by itself. `pauses` says whether an
     /// outage pauses the command, and `missed_renewal` whether a missed renewal paused or terminated it.
-    pub(super) fn loss(&self, cause: Option<Cause>, held: &HeldLocks, pauses: bool, missed_renewal: bool) {
+    pub(super) fn report_loss(&self, cause: Option<Cause>, held: &HeldLocks, pauses: bool, missed_renewal: bool) {
         let reason = self.loss_reason(cause, held);
         if !is_outage(cause, held.loss(), pauses, missed_renewal) {
             return say(reason);
@@ -186,7 +197,7 @@ impl Reports {
             return "lockctl received SIGTERM while the cluster was not responding, so it terminated the command";
         }
         // `lockctl` sent no signal because of the loss, or its signals did not reach the command.
-        if cause.is_none() || self.said.contains(OTHER_USER) {
+        if cause.is_none() || self.reported.contains(OTHER_USER) {
             return "the lease expired before the command exited, so another client may have held the lock while it was \
                 still running";
         }

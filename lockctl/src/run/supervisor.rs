@@ -85,7 +85,7 @@ pub(super) async fn supervise(
         wants_terminal: false,
         // The command starts out stopped. The loop resumes it if the lease allows.
         due_resume: Some(Resume::Group),
-        unrenewed_at: None,
+        missed_renewal_at: None,
         resumed_at: None,
         started: Instant::now(),
         changed_at: Instant::now(),
@@ -94,7 +94,7 @@ pub(super) async fn supervise(
 
     // Clean up the terminal and the helpers even if the loop failed. `lockctl`'s caller must be told about a Ctrl-C
     // that only reached the command (P6).
-    let Supervisor { command, countdown, interruptions, terminal, unrenewed_at, .. } = supervisor;
+    let Supervisor { command, countdown, interruptions, terminal, missed_renewal_at: unrenewed_at, .. } = supervisor;
     if let Some(terminal) = terminal {
         terminal.take_back(command.group(), interruptions.signal_for_caller());
     }
@@ -111,12 +111,12 @@ pub(super) async fn supervise(
         let confirmed = ending.wait(held.confirm(), signals).await;
         if confirmed == Ok(true) {
             if countdown.has_cut_work_short() {
-                reports.unfinished();
+                reports.report_unfinished();
             }
             return Ok(Outcome::Exited(interruptions.status().unwrap_or(exit::SYSTEM)));
         }
     }
-    reports.loss(countdown.loss(), held, schedule.pauses(), unrenewed_at.is_some());
+    reports.report_loss(countdown.loss(), held, schedule.pauses(), unrenewed_at.is_some());
     Ok(Outcome::Lost)
 }
 
@@ -182,7 +182,7 @@ struct Supervisor<'a> {
     /// A resume that is deferred until the command may run.
     due_resume: Option<Resume>,
     /// When a missed renewal paused the command or started its termination.
-    unrenewed_at: Option<Instant>,
+    missed_renewal_at: Option<Instant>,
     /// When all processes were last resumed.
     resumed_at: Option<Instant>,
     started: Instant,
@@ -381,7 +381,7 @@ impl Supervisor<'_> {
         };
 
         if let Some(step) = step {
-            self.take(step);
+            self.take_step(step);
         } else if self.countdown.is_paused() {
             // Something else may have resumed a process.
             let is_paused = self.command.keep_paused(PAUSING_MIN);
@@ -396,16 +396,16 @@ impl Supervisor<'_> {
 
     fn on_pause_failed(&mut self) {
         let step = self.countdown.on_pause_failed(self.now(), self.held.valid_for());
-        self.take(step);
+        self.take_step(step);
     }
 
     /// Sends the signals for a countdown step, and reports it to the user.
-    fn take(&mut self, step: Step) {
-        if matches!(step, Step::Terminate(Cause::NoPause) | Step::Kill(Cause::NoPause)) {
+    fn take_step(&mut self, step: Step) {
+        if matches!(step, Step::Terminate(Cause::PauseFailed) | Step::Kill(Cause::PauseFailed)) {
             self.reports.report_once(reports::NO_PAUSE);
         }
         if matches!(step, Step::Pause | Step::Terminate(Cause::Lease)) {
-            self.unrenewed_at = Some(Instant::now());
+            self.missed_renewal_at = Some(Instant::now());
         }
         if self.countdown.has_cut_work_short() {
             self.interruptions.on_work_terminated();
@@ -415,7 +415,7 @@ impl Supervisor<'_> {
                 let timeout = self.held.valid_for().saturating_sub(KILL_MARGIN).max(PAUSING_MIN);
                 let is_paused = self.command.pause(timeout);
                 if is_paused {
-                    self.reports.paused();
+                    self.reports.report_paused();
                 } else {
                     self.on_pause_failed();
                 }
@@ -423,19 +423,19 @@ impl Supervisor<'_> {
             Step::Continue => {
                 self.resume_all();
                 self.due_resume = None;
-                let paused = readable(self.unrenewed_at.take().map(|at| at.elapsed()).unwrap_or_default());
+                let paused = readable(self.missed_renewal_at.take().map(|at| at.elapsed()).unwrap_or_default());
                 say(&format!("the cluster confirmed the lock; resumed the command after {paused}"));
             }
             Step::Terminate(cause) => self.terminate(cause),
             Step::Kill(cause) => {
                 let killed = self.kill();
                 self.changed_at = Instant::now();
-                self.reports.sigkill(cause, self.held, &killed.iter().collect::<Vec<_>>());
+                self.reports.report_sigkill(cause, self.held, &killed.iter().collect::<Vec<_>>());
             }
             Step::ReportLingering => {
                 let all = self.command.search().descendants;
                 let (_, lingering) = self.on_search(all);
-                self.reports.lingering(&lingering);
+                self.reports.report_lingering(&lingering);
             }
             Step::ReportSurvivors => say(reports::SURVIVORS),
             Step::GiveUp => say(reports::SURVIVORS_LEFT),
@@ -448,7 +448,7 @@ impl Supervisor<'_> {
         self.daemons.before_signal(&all);
         let (_, rest) = self.on_search(all);
         let selected = self.sigterms.select(&rest, cause == Cause::Leftovers);
-        self.reports.sigterm(cause, selected.iter().any(|it| self.daemons.contains(it)), &selected);
+        self.reports.report_sigterm(cause, selected.iter().any(|it| self.daemons.contains(it)), &selected);
         self.command.terminate(&rest, &selected);
         self.sigterms.on_sent(&selected);
         // A stopped process only sees the signal once it is resumed.
@@ -475,7 +475,7 @@ impl Supervisor<'_> {
     }
 
     fn resume_all(&mut self) {
-        self.command.resume_all(self.schedule.pausing(), || self.countdown.may_run(self.held.valid_for()));
+        self.command.resume_all(self.schedule.pause_timeout(), || self.countdown.may_run(self.held.valid_for()));
         self.resumed_at = Some(Instant::now());
     }
 
@@ -569,8 +569,13 @@ impl Supervisor<'_> {
     /// Resumes a command that was stopped by Ctrl-Z, because it would hold its lock forever. If the command stopped
     /// because it wants the terminal, records that.
     fn on_stopped(&mut self) {
-        match self.command.stopped() {
-            Some(Signal::TSTP) if self.terminal.as_ref().is_some_and(|terminal| terminal.has(self.command.group())) => {
+        match self.command.stopping_signal() {
+            Some(Signal::TSTP)
+                if self
+                    .terminal
+                    .as_ref()
+                    .is_some_and(|terminal| terminal.is_foreground_group(self.command.group())) =>
+            {
                 self.on_terminal_signal(Signal::TSTP)
             }
             Some(Signal::TTIN | Signal::TTOU) => self.wants_terminal = true,

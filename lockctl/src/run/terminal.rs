@@ -49,11 +49,11 @@ impl Terminal {
 
     /// Whether this process's group is the terminal's foreground group.
     pub(crate) fn is_in_foreground(&self) -> bool {
-        self.has(self.own_group)
+        self.is_foreground_group(self.own_group)
     }
 
     /// Whether `group` is the terminal's foreground group.
-    pub(crate) fn has(&self, group: Pid) -> bool {
+    pub(crate) fn is_foreground_group(&self, group: Pid) -> bool {
         tcgetpgrp(&self.device) == Ok(group)
     }
 
@@ -72,7 +72,7 @@ impl Terminal {
 
     /// Gives the terminal to `group`. Returns false if this process's job does not have it.
     pub(crate) fn lend(&mut self, group: Pid) -> bool {
-        if !self.has(group) {
+        if !self.is_foreground_group(group) {
             if !self.is_in_foreground() {
                 return false;
             }
@@ -85,7 +85,7 @@ impl Terminal {
     /// Takes the terminal back if `group` has it, and then passes on any terminal signal that this process's job
     /// missed.
     pub(crate) fn take_back(&self, group: Pid, missed_signal: Option<Signal>) {
-        if self.has(group) && tcsetpgrp(&self.device, self.own_group).is_ok() {
+        if self.is_foreground_group(group) && tcsetpgrp(&self.device, self.own_group).is_ok() {
             // Other processes in the pipeline will have been stopped if they wanted the terminal in the meantime.
             resume_pipeline();
         }

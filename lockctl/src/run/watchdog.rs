@@ -50,7 +50,7 @@ impl Watchdog {
     }
 
     /// Replaces the anchors with one in each of these groups.
-    pub(crate) fn anchor(&self, groups: &[Pid]) {
+    pub(crate) fn set_anchors(&self, groups: &[Pid]) {
         let groups: Vec<String> = groups.iter().take(ANCHORS_MAX).map(Pid::to_string).collect();
         self.send(groups.join(" "));
     }

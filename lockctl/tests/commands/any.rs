@@ -47,7 +47,7 @@ fn a_try_prefers_a_lock_without_a_holder_and_takes_only_one_of_those_that_are_ca
     drop(["a", "b"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("the lock")));
     assert_eq!(server.text(&words("run --try --any a --any b --any c -- printenv LOCK_NAME")), "c\n");
     let any = Job::spawn(&server, "--try --any a --any b");
-    any.started();
+    any.wait_until_started();
     server.text(&words("run --wait 10s --any a --any b -- true"));
     any.end(0);
 }
@@ -56,7 +56,7 @@ fn a_try_prefers_a_lock_without_a_holder_and_takes_only_one_of_those_that_are_ca
 fn a_run_that_waits_for_all_keeps_only_one_lock_even_if_all_become_free_together() {
     let (server, client) = Server::serving();
     let both = Job::spawn(&server, "--all a b");
-    both.started();
+    both.wait_until_started();
     let any = Job::spawn(&server, "--any a --any b");
     until("it waits in both queues", || parties(&client) == [(1, 1); 2] && parties(&client) == [(1, 1); 2]);
     // Both grants will be waiting when it resumes.
@@ -64,7 +64,7 @@ fn a_run_that_waits_for_all_keeps_only_one_lock_even_if_all_become_free_together
     both.end(0);
     until("it is granted both", || parties(&client).iter().all(|(_, waiters)| *waiters == 0));
     signal(any.pid(), Signal::CONT);
-    any.started();
+    any.wait_until_started();
     until("the other lock is free", || matches!(parties(&client), [(1, 0), (0, 0)] | [(0, 0), (1, 0)]));
     any.end(0);
 }

@@ -85,7 +85,7 @@ impl Deployment {
 
     fn expect_exit_for_missing_rules(&mut self, id: usize) {
         until("the member exits", || self.0.has_ended(id).is_some());
-        assert!(self.0.logged(id).contains("has no access-rules file, but the member at"), "{}", self.0.logged(id));
+        assert!(self.0.read_log(id).contains("has no access-rules file, but the member at"), "{}", self.0.read_log(id));
     }
 
     fn wait_until_all_ask_for_init(&self) {
@@ -138,12 +138,12 @@ fn hand_configured_members_wait_for_init_at_first_start_and_after_losing_all_dat
     let advice = "run 'lockctl init'; if the cluster had data, check the volumes or restore a backup instead";
 
     // The Helm chart always sets `no-bootstrap`.
-    deployment.0.extra[0].push("--no-bootstrap=false".into());
+    deployment.0.extra_arguments[0].push("--no-bootstrap=false".into());
     for id in 1..=3 {
         deployment.0.spawn(id);
     }
     until_all_report(advice);
-    until("the log has the advice", || deployment.0.logged(1).contains(advice));
+    until("the log has the advice", || deployment.0.read_log(1).contains(advice));
     expect("run --connect-timeout=1s a -- true", 69, "'lockctl init'");
     for (code, problem) in [("", "is empty"), ("0123456789abcdef", "has no bootstrap-code")] {
         let file = deployment.0.dir.path().join("code");
@@ -163,7 +163,7 @@ fn hand_configured_members_wait_for_init_at_first_start_and_after_losing_all_dat
     until_all_report(advice);
 
     deployment.0.kill(3);
-    deployment.0.extra[2].push("--no-bootstrap".into());
+    deployment.0.extra_arguments[2].push("--no-bootstrap".into());
     deployment.0.spawn(3);
     expect("init", 2, "member 3: no-bootstrap prevents creating a cluster");
     expect("members wait --timeout=1s", 69, "the cluster has not formed yet");
@@ -255,7 +255,7 @@ fn the_status_names_the_members_that_can_create_a_cluster_by_themselves() {
     let mut server = Server::start_members(3);
     server.text(&["members", "wait"]);
     server.kill(1);
-    server.cluster.extra[1].push("--auto-init=false".into());
+    server.cluster.extra_arguments[1].push("--auto-init=false".into());
     server.restart(1);
     server.text(&["members", "wait"]);
     until("all members answer", || server.json(&["status"])["may_bootstrap"] == serde_json::json!([1, 3]));
@@ -314,7 +314,8 @@ fn the_history_and_the_log_show_a_clients_certificate() {
         deployment.expect("--credentials nightly/credentials run b/job -- true", 77, "no access rule");
     }
     deployment.expect("snapshot save saved", 0, "saved");
-    let lines = |text| deployment.0.logged(1).lines().filter(|line| line.contains(text)).collect::<Vec<_>>().join("\n");
+    let lines =
+        |text| deployment.0.read_log(1).lines().filter(|line| line.contains(text)).collect::<Vec<_>>().join("\n");
     until("the backup is logged", || lines("is saving a backup").contains("operator"));
     let refused = lines("a client was refused");
     assert!(refused.contains("nightly") && (1..3).contains(&refused.lines().count()), "{refused}");
@@ -371,7 +372,7 @@ fn a_preferred_member_becomes_the_primary_and_lists_that_differ_are_reported() {
     deployment.expect("init bootstrap-code", 0, "in sync");
     // On a busy machine, this can take a second attempt.
     block_until(5 * TIMEOUT, "member 3 is the primary", || deployment.lockctl("status").1.contains("primary 3,"));
-    assert!((1..=2).any(|id| deployment.0.logged(id).contains("the setting preferred-primaries is [3]")));
+    assert!((1..=2).any(|id| deployment.0.read_log(id).contains("the setting preferred-primaries is [3]")));
 
     deployment.0.kill(2);
     let text = fs::read_to_string(deployment.config(2)).expect("read");

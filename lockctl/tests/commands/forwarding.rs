@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::fake::Cluster;
 use crate::http::caller::Process;
-use crate::program::{Lines, endpoints, exit_of, pid_in, runs, signal, until};
+use crate::program::{Lines, endpoints, exit_of, is_running, pid_in, signal, until};
 use crate::run::in_terminal;
 
 /// Reports SIGHUP and SIGTERM, and waits for its worker. The worker exits on any signal, or when the file `end` exists.
@@ -58,7 +58,7 @@ fn p5_a_signal_for_the_group_interrupts_the_step_that_a_trap_waits_for() {
         let cluster = Cluster::start(1);
         let mut served = serve(&cluster, options, script);
         signal(&served.lockctl.0, with);
-        assert_eq!((exit_of(&mut served.lockctl.0), runs(served.worker)), (Some(3), false), "{with:?}");
+        assert_eq!((exit_of(&mut served.lockctl.0), is_running(served.worker)), (Some(3), false), "{with:?}");
     }
 }
 
@@ -84,7 +84,7 @@ fn p5_a_hangup_reaches_the_group_whether_the_kernel_or_a_shell_sends_it() {
         let (mut terminal, _keyboard) = in_terminal(&cluster, dir.path(), &format!("exec env --default-signal {job}"));
         let worker = pid_in(&dir.path().join("worker"));
         terminal.kill().and_then(|()| terminal.wait()).expect("a child");
-        until(&job, || !runs(worker) && cluster.control.holders("l") == 0);
+        until(&job, || !is_running(worker) && cluster.control.holders("l") == 0);
     }
 }
 
@@ -93,7 +93,7 @@ fn p5_a_worker_gets_sigterm_after_sigterm_has_killed_its_server() {
     let cluster = Cluster::start(1);
     let mut served = serve(&cluster, &["--linger", "1h"], "sleep 600 & echo $! > worker; wait");
     signal(&served.lockctl.0, Signal::TERM);
-    assert_eq!((exit_of(&mut served.lockctl.0), runs(served.worker)), (Some(143), false));
+    assert_eq!((exit_of(&mut served.lockctl.0), is_running(served.worker)), (Some(143), false));
 }
 
 #[test]
@@ -113,5 +113,5 @@ fn p1_the_maximum_hold_time_terminates_a_worker_that_a_forwarded_sigterm_spared(
     let cluster = Cluster::start(1);
     let mut served = serve(&cluster, &["--max-hold", "3s", "--lease", "10m", "--grace", "1m"], SERVER);
     signal(&served.lockctl.0, Signal::TERM);
-    assert_eq!((exit_of(&mut served.lockctl.0), runs(served.worker)), (Some(76), false));
+    assert_eq!((exit_of(&mut served.lockctl.0), is_running(served.worker)), (Some(76), false));
 }

@@ -29,7 +29,7 @@ fn after_a_failover_and_a_restart_of_all_members_the_history_shows_who_delayed_a
     let mut server = Server::start_members(3);
     block_on(server.connect().close()).expect("the session ends");
     let culprit = Job::spawn(&server, "--lease 60s --name \u{1b}[31mmigration db/schema");
-    culprit.started();
+    culprit.wait_until_started();
     let job = Job::spawn(&server, "--lease 60s --name nightly db/schema");
     let holder = culprit.pid();
     let waiter = job.pid();
@@ -41,7 +41,7 @@ fn after_a_failover_and_a_restart_of_all_members_the_history_shows_who_delayed_a
     server.kill(primary);
     runtime.block_on(server.cluster.primary());
     culprit.end(0);
-    job.started();
+    job.wait_until_started();
     job.end(0);
     let ended = [json!(["hold", holder, "released"]), json!(["wait", waiter, "granted"])];
     until("both uses have ended", || records(&server.endpoint).starts_with(&ended));
@@ -150,7 +150,9 @@ fn assert_outage_reported(begin: fn(&mut Server, &[usize]), end: fn(&mut Server,
     let text = server.text(&["history", "other/"]).replace('\n', " ");
     assert!(text.contains("outage of ") && text.contains("longer than the shortest lease in use"), "{text}");
     let line = format!("duration_ms={} shortest_lease_ms=2000", end_ms - start_ms);
-    until("one member has logged it", || (1..=3).filter(|id| server.cluster.logged(*id).contains(&line)).count() == 1);
+    until("one member has logged it", || {
+        (1..=3).filter(|id| server.cluster.read_log(*id).contains(&line)).count() == 1
+    });
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl Job {
         })
     }
 
-    pub(crate) fn started(&self) -> Started {
+    pub(crate) fn wait_until_started(&self) -> Started {
         self.start().expect("the command starts")
     }
 

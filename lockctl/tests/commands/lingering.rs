@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::http::caller::Process;
-use crate::program::{Lines, exit_of, in_parallel, lockctl, output, pid_in, runs, signal, until};
+use crate::program::{Lines, exit_of, in_parallel, is_running, lockctl, output, pid_in, signal, until};
 use crate::server::Server;
 
 /// Leaves behind a worker, which completes a copy once the file `end` exists.
@@ -52,13 +52,13 @@ impl Backup {
     /// Checks that the worker does not survive the run, and returns the exit status.
     fn exit(&mut self) -> Option<i32> {
         let exit = exit_of(&mut self.lockctl.0);
-        assert!(!runs(self.pid("worker")));
+        assert!(!is_running(self.pid("worker")));
         exit
     }
 }
 
 /// A script that exits successfully on SIGTERM, while its worker is still running.
-fn graceful() -> String {
+fn graceful_script() -> String {
     format!("trap 'exit 0' TERM; {BACKUP}; while :; do sleep 0.05; done")
 }
 
@@ -97,7 +97,7 @@ fn p7_a_slow_compressor_is_listed_and_finishes_under_the_lock() {
 fn p7_a_job_whose_worker_is_terminated_fails_and_transfers_no_lock() {
     in_parallel(&["--once-per 1d", "--transfer ticket --within 10m", "--json"], |options| {
         let (server, _client) = Server::serving();
-        let mut backup = Backup::start(&server, &format!("--grace 100ms {options}"), &graceful());
+        let mut backup = Backup::start(&server, &format!("--grace 100ms {options}"), &graceful_script());
         signal(&backup.lockctl.0, Signal::TERM);
         assert_eq!(backup.exit(), Some(70), "{options}");
         assert_eq!(output(&server.endpoint, &["run", "--try", "a", "--", "true"]).0, 0, "{options}");
@@ -116,10 +116,10 @@ fn p7_a_job_whose_worker_is_terminated_fails_and_transfers_no_lock() {
 #[test]
 fn p7_a_run_succeeds_if_its_worker_finishes_soon_after_a_graceful_stop() {
     let (server, _client) = Server::serving();
-    let backup = Backup::start(&server, "", &graceful());
+    let backup = Backup::start(&server, "", &graceful_script());
     signal(&backup.lockctl.0, Signal::TERM);
     let first = backup.pid("first");
-    until("the script has exited", || !runs(first));
+    until("the script has exited", || !is_running(first));
     backup.finish(0);
 }
 
@@ -185,7 +185,7 @@ fn p1_the_maximum_hold_spares_a_daemon_only_after_the_first_process_has_succeede
         let mut backup = Backup::start(&server, &format!("--max-hold 4s {options}"), &script);
         let daemon = backup.pid("server");
         assert_eq!(backup.exit(), Some(76));
-        let has_survived = runs(daemon);
+        let has_survived = is_running(daemon);
         if has_survived {
             test_cluster::signal(daemon.unsigned_abs(), Signal::KILL);
         }

@@ -7,7 +7,7 @@ use lock_client::{LockClient, Mode, Once, Period, Retry, RunOutcome};
 
 use crate::http::caller::Process;
 use crate::nesting::words;
-use crate::once::latest;
+use crate::once::latest_run;
 use crate::program::{NO_SERVER, exit_of, in_parallel, output, until};
 use crate::server::Server;
 use crate::tls::{configured, start_with_rules};
@@ -63,7 +63,7 @@ fn after_a_change_from_monthly_to_every_minute_the_job_runs_with_a_warning() {
 #[test]
 fn a_library_runs_after_a_change_to_a_shorter_period_in_a_cluster_with_counter_tokens() {
     let mut cluster = test_cluster::Launcher::stopped(1);
-    cluster.extra[0].push("--tokens=counter".into());
+    cluster.extra_arguments[0].push("--tokens=counter".into());
     cluster.spawn(1);
     let server = Server { endpoint: cluster.endpoints[0].to_string(), cluster };
     let client = server.connect();
@@ -101,7 +101,7 @@ fn a_missing_command_is_a_failed_run_that_leaves_the_period_to_other_hosts() {
         );
     });
     let failed = |status| RunOutcome::Failed { status: Some(status) };
-    let outcomes = ["missing", "folder", "done"].map(|name| latest(&server, name).outcome);
+    let outcomes = ["missing", "folder", "done"].map(|name| latest_run(&server, name).outcome);
     assert_eq!(outcomes, [failed(127), failed(126), RunOutcome::Succeeded]);
     assert_eq!(server.text(&leap_job("missing -- echo ran")), "ran\n");
 }

@@ -159,7 +159,7 @@ fn a_run_of_the_previous_period_prevents_a_start_only_while_it_is_active() {
     drop(earlier);
     block_on(client.close()).expect("the session ends");
     let job = today.spawn(&server, "report");
-    job.started();
+    job.wait_until_started();
     let (exit, _, stderr) = today.run(&server, "report", "echo ran");
     assert!(exit == 0 && stderr.contains(&format!("pid {})", job.pid())) && stderr.contains("and is still running it"));
     job.end(0);
@@ -180,14 +180,14 @@ fn with_retries_a_waiting_host_takes_over_after_a_failure_and_not_after_a_succes
     let (server, client) = Server::serving();
     let today = Today::new();
     let first = today.spawn(&server, "--retry-failed sync");
-    first.started();
+    first.wait_until_started();
     let [second, mut third] = [1, 2].map(|place| {
         let job = today.spawn(&server, "--retry-failed --wait 1m sync");
         until("it waits", || block_on(client.inspect("sync")).expect("an answer").waiters.len() == place);
         job
     });
     first.end(1);
-    second.started();
+    second.wait_until_started();
     assert!(block_on(client.marks("")).expect("an answer").is_empty());
     assert_eq!(today.run(&server, "--retry-failed --quiet sync", "echo ran"), (0, String::new(), String::new()));
     let runner = second.pid();
@@ -203,7 +203,7 @@ fn a_killed_run_counts_only_without_retries() {
     let cases = [("once", ""), ("--retry-failed again", "ran\n")];
     program::in_parallel(&cases, |(words, expected)| {
         let mut job = today.spawn(&server, &format!("--lease 3s {words}"));
-        job.started();
+        job.wait_until_started();
         program::signal(&job.process.0, Signal::KILL);
         assert_eq!(job.exit(), None);
         let (exit, stdout, stderr) = today.run(&server, &format!("--wait 20s {words}"), "echo ran");
@@ -212,7 +212,7 @@ fn a_killed_run_counts_only_without_retries() {
 }
 
 /// A job's latest run, as recorded in the cluster.
-pub(crate) fn latest(server: &Server, name: &str) -> lock_client::Job {
+pub(crate) fn latest_run(server: &Server, name: &str) -> lock_client::Job {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let client = runtime.block_on(lock_client::LockClient::builder([&server.endpoint]).connect()).expect("a session");
     runtime.block_on(client.latest_run(name)).expect("an answer").expect("a run")
@@ -232,7 +232,7 @@ fn each_way_a_command_can_end_is_recorded_with_the_right_outcome() {
         ("--max-hold 200ms --grace 50ms", "deaf", "trap '' TERM; sleep 600", 76, RunOutcome::Lost),
     ] {
         let (exit, _, stderr) = today.run(&server, &format!("{options} {name}"), script);
-        let job = latest(&server, name);
+        let job = latest_run(&server, name);
         assert_eq!((exit, job.outcome, job.ended_ms.is_some()), (status, outcome, true), "{name}: {stderr}");
         assert_eq!(stderr.contains("longer than --max-hold"), outcome == RunOutcome::Lost, "{stderr}");
     }
@@ -240,7 +240,7 @@ fn each_way_a_command_can_end_is_recorded_with_the_right_outcome() {
     let script = script.to_str().expect("text");
     today.run(&server, "write", &format!("echo '#!/no/interpreter' > {script}; chmod +x {script}"));
     assert_eq!(output(&server.endpoint, &["run", "--once-per", "1d", "broken", "--", script]).0, 127);
-    assert_eq!(latest(&server, "broken").outcome, failed(127));
+    assert_eq!(latest_run(&server, "broken").outcome, failed(127));
 }
 
 #[test]
@@ -248,11 +248,11 @@ fn a_success_marks_its_period_although_the_record_of_the_run_was_deleted() {
     let (server, _client) = Server::serving();
     let today = Today::new();
     let job = today.spawn(&server, "--retry-failed sync");
-    job.started();
-    assert_eq!(latest(&server, "sync").outcome, RunOutcome::Running);
+    job.wait_until_started();
+    assert_eq!(latest_run(&server, "sync").outcome, RunOutcome::Running);
     server.text(&["delete-mark", "sync"]);
     job.end(0);
-    assert!(latest(&server, "sync").is_marked);
+    assert!(latest_run(&server, "sync").is_marked);
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_print_no
     let ended = hosts.map(|host| host.wait_with_output().expect("it ends"));
     assert!(ended.iter().all(|host| host.status.success() && host.stderr.is_empty()), "{ended:?}");
     assert_eq!(&ended.map(|host| host.stdout).concat()[4..], b"-02-28T18:00:00Z\n");
-    let job = latest(&server, "leap");
+    let job = latest_run(&server, "leap");
     assert!(!job.is_overdue(job.run.started_ms));
     let schedule = job.schedule.expect("a schedule");
     assert_eq!([schedule.expression, schedule.time_zone], ["0 3 29 feb *", "Asia/Tokyo"]);

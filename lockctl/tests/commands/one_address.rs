@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::json;
 use test_cluster::address::free_ports;
-use test_cluster::wait::soon;
+use test_cluster::wait::with_deadline;
 use test_cluster::{Launcher, signal};
 use tokio::io::AsyncReadExt;
 use wire::{Hello, Role};
@@ -20,7 +20,7 @@ fn start() -> (Server, String) {
     let ports: Vec<_> = free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect();
     cluster.witnesses.insert(3);
     for (id, port) in (1..).zip(&ports) {
-        cluster.extra[id - 1].push(format!("--forward-listen={port}"));
+        cluster.extra_arguments[id - 1].push(format!("--forward-listen={port}"));
         cluster.spawn(id);
     }
     let direct = cluster.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -48,7 +48,7 @@ fn hello(role: Role) -> Hello {
 fn a_tunnel_to_one_member_serves_each_command_and_outlasts_a_failover() {
     let (mut server, direct) = start();
     let holder = Job::spawn(&server, "--lease 1m held");
-    let token = holder.started().token;
+    let token = holder.wait_until_started().token;
     let first = primary(&server);
     assert!(server.text(&["status"]).contains("this address reaches only member"));
     assert_eq!(server.json(&["status"])["view"]["in_sync"], json!([1, 2, 3]));
@@ -75,7 +75,7 @@ fn the_status_warns_if_only_some_members_forward() {
     let status = || output(&direct, &["--json", "status"]).1;
     assert!(!status().contains("forward-listen"));
     server.cluster.kill(2);
-    server.cluster.extra[1].retain(|flag| !flag.starts_with("--forward-listen"));
+    server.cluster.extra_arguments[1].retain(|flag| !flag.starts_with("--forward-listen"));
     server.cluster.spawn(2);
     let warning = "forward-listen settings differ (not set on member 2; set on member 1, member 3)";
     until("it warns", || status().contains(warning));
@@ -121,10 +121,10 @@ async fn a_connection_to_a_hung_primary_is_closed_when_another_primary_takes_ove
     let port = server.endpoint.parse().expect("an address");
     let client = hello(Role::Client);
     let dial = async || wire::dial(None, &port, &client, TIMEOUT).await.ok().filter(|(.., member)| *member != 3);
-    let (mut connection, _, first) = test_cluster::wait::found("a primary", dial).await;
+    let (mut connection, _, first) = test_cluster::wait::until_some("a primary", dial).await;
     signal(server.cluster.pid(first as usize), Signal::STOP);
-    assert!(soon("the end of the connection", connection.read_u8()).await.is_err());
-    assert_eq!(test_cluster::wait::found("the next primary", dial).await.2, 3 - first);
+    assert!(with_deadline("the end of the connection", connection.read_u8()).await.is_err());
+    assert_eq!(test_cluster::wait::until_some("the next primary", dial).await.2, 3 - first);
 }
 
 #[tokio::test]

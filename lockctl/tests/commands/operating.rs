@@ -31,7 +31,7 @@ fn every_operator_command_works_while_the_cluster_rejects_new_clients() {
     let mut server = Server::start();
     drop(block_on(server.connect().close()));
     server.kill(0);
-    server.cluster.extra[0].push("--max-connections=1".into());
+    server.cluster.extra_arguments[0].push("--max-connections=1".into());
     server.restart(0);
     let client = server.connect();
     let period = Period::containing(SystemTime::now(), Duration::from_secs(3600), Duration::ZERO).expect("a period");
@@ -167,7 +167,7 @@ fn a_watch_that_knows_one_member_follows_the_cluster_when_that_member_hangs() {
 fn why_and_rejections_show_the_holders_value_as_text() {
     let (server, _client) = Server::serving();
     let holder = Job::spawn(&server, "--value ticket-7\u{1b} a");
-    holder.started();
+    holder.wait_until_started();
     let _waiter = Job::spawn(&server, "a");
     until("it waits", || server.json(&["why", "a"])["blockers"][0]["value"] == "ticket-7\u{1b}");
     let value = r", value $'ticket-7\x1b'";
@@ -182,7 +182,7 @@ fn why_and_rejections_show_the_holders_value_as_text() {
 fn the_wait_of_an_inner_run_for_a_permit_is_counted_and_continues_the_chain() {
     let (server, _client) = Server::serving();
     let culprit = Job::spawn(&server, "--limit 1 disks");
-    culprit.started();
+    culprit.wait_until_started();
     let _nested = Job::spawn(&server, &format!("a -- {} run --limit 1 disks", env!("CARGO_BIN_EXE_lockctl")));
     let mut status = lockctl(&server.endpoint, &words("status --json --watch --interval 100ms"));
     let mut status = Process(status.stdout(Stdio::piped()).spawn().expect("it starts"));
@@ -211,7 +211,7 @@ fn a_failed_run_without_a_mark_is_shown_with_its_schedule_and_does_not_look_done
 #[test]
 fn an_upgrade_is_refused_until_all_members_want_the_same_tokens() {
     let mut cluster = test_cluster::Launcher::<ThisProgram>::stopped(3);
-    for flags in cluster.extra.iter_mut() {
+    for flags in cluster.extra_arguments.iter_mut() {
         flags.push("--tokens=counter".into());
     }
     for id in 1..=3 {
@@ -227,7 +227,7 @@ fn an_upgrade_is_refused_until_all_members_want_the_same_tokens() {
     ];
     for (id, status, text) in steps {
         cluster.kill(id);
-        cluster.extra[id - 1].pop();
+        cluster.extra_arguments[id - 1].pop();
         cluster.spawn(id);
         until("the member is back", is_in_sync);
         let (exit, stdout, stderr) = output(&endpoint, &["upgrade", "--yes"]);

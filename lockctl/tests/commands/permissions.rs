@@ -21,10 +21,10 @@ impl Site {
         assert!(ThisProgram.command(0, &setup).stdout(Stdio::null()).status().expect("it runs").success());
 
         let files = [("cert", "member-1.crt"), ("key", "member-1.key"), ("ca", "ca.crt")];
-        site.0.extra[0].extend(files.map(|(flag, file)| format!("--tls-{flag}={dir}/member-1/tls/{file}")));
+        site.0.extra_arguments[0].extend(files.map(|(flag, file)| format!("--tls-{flag}={dir}/member-1/tls/{file}")));
         if let Some(rules) = rules {
             fs::write(site.path("rules.toml"), rules).expect("written");
-            site.0.extra[0].push(format!("--access-rules={dir}/rules.toml"));
+            site.0.extra_arguments[0].push(format!("--access-rules={dir}/rules.toml"));
         }
         site.0.spawn(1);
         until("the cluster serves", || site.run("operator", "status").0 == 0);

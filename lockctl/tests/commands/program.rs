@@ -99,7 +99,7 @@ pub(crate) fn pid_in(file: &Path) -> i32 {
     pid.expect("just written")
 }
 
-pub(crate) fn runs(pid: i32) -> bool {
+pub(crate) fn is_running(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
 }

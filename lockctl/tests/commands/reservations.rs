@@ -38,7 +38,7 @@ fn a_reservation_outlasts_failed_runs_and_a_restart_and_everybody_sees_it() {
     until_waiting(&server, 1);
     shell(&server, "lockctl run --as ann a -- false", 1);
     let mut crashed = Job::spawn(&server, "--as ann --lease 3s a");
-    let token = crashed.started().token;
+    let token = crashed.wait_until_started().token;
     crashed.process.0.kill().expect("it runs");
     until("it is back", || server.json(&["reservations"])[0]["token"].as_u64() > Some(token));
     until("the history has it", || server.text(&["history", "a"]).contains(" left"));
@@ -57,7 +57,7 @@ fn a_reservation_outlasts_failed_runs_and_a_restart_and_everybody_sees_it() {
         assert!(!text.contains('\u{1b}'), "{command}: {text}");
     }
     shell(&server, "lockctl unreserve a --as ann; lockctl unreserve a --as ann", 0);
-    assert!(waiter.started().token > token);
+    assert!(waiter.wait_until_started().token > token);
     waiter.end(0);
 }
 
@@ -65,7 +65,7 @@ fn a_reservation_outlasts_failed_runs_and_a_restart_and_everybody_sees_it() {
 fn two_waiting_calls_of_one_holder_share_a_reservation_and_a_takeover_skips_the_queue() {
     let (server, _client) = Server::serving();
     let job = Job::spawn(&server, "a");
-    job.started();
+    job.wait_until_started();
     shell(&server, &format!("for i in 1 2; do ({RESERVE}; touch done$i) > /dev/null 2>&1 & done"), 0);
     until_waiting(&server, 2);
     job.end(0);
@@ -74,7 +74,7 @@ fn two_waiting_calls_of_one_holder_share_a_reservation_and_a_takeover_skips_the_
     until_waiting(&server, 1);
     assert!(shell(&server, "lockctl reserve a --as bob --forever --take-over", 0).contains("reserved by ann"));
     let taken = server.json(&["reserve", "a", "--as=freeze", "--for=1s", "--take-over"]);
-    assert!(Some(waiter.started().token) > taken["token"].as_u64());
+    assert!(Some(waiter.wait_until_started().token) > taken["token"].as_u64());
     waiter.end(0);
 }
 
@@ -191,7 +191,7 @@ fn unreserve_succeeds_if_it_ends_a_waiting_repeated_request_along_with_the_reser
 fn unreserve_succeeds_despite_ordinary_runs_named_like_its_holder() {
     let (server, _client) = Server::serving();
     let holds = Job::spawn(&server, "--as pr-7 --name pr-7 a");
-    holds.started();
+    holds.wait_until_started();
     let waits = Job::spawn(&server, "--as pr-7 --name pr-7 a");
     until_waiting(&server, 1);
     shell(&server, "lockctl unreserve a --as pr-7", 0);
@@ -229,7 +229,7 @@ fn reserve_warns_if_the_name_is_in_use_as_the_other_kind_and_its_remedy_blocks_t
         ("web", "web --limit 2", "without --limit", "web"),
     ] {
         let job = Job::spawn(&server, used);
-        job.started();
+        job.wait_until_started();
         let text = shell(&server, &format!("lockctl reserve {reserved} --as freeze --forever"), 0);
         assert!(
             text.contains(&format!("pid {})", job.pid())) && text.contains(&format!("the name {remedy}")),
@@ -246,7 +246,7 @@ fn reserve_does_not_warn_of_the_same_kind_or_of_a_longer_name() {
     let (server, _client) = Server::serving();
     let jobs = ["--limit 2 db", "db/1", "--limit 2 web/1"].map(|arguments| Job::spawn(&server, arguments));
     for job in &jobs {
-        job.started();
+        job.wait_until_started();
     }
     for name in ["db --limit 2", "web"] {
         assert_eq!(shell(&server, &format!("lockctl reserve {name} --as ann --forever > /dev/null"), 0), "");

@@ -15,7 +15,8 @@ use rustix_libc_wrappers::process::SignalExt;
 use crate::fake::Cluster;
 use crate::program;
 use crate::program::{
-    Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, in_parallel, lockctl, output, pid_in, runs, signal, until,
+    Lines, NO_SERVER, endpoints, exit_of, held_elsewhere, in_parallel, is_running, lockctl, output, pid_in, signal,
+    until,
 };
 
 /// Environment variable with the arguments for a `lockctl` that adopts orphans.
@@ -114,7 +115,7 @@ fn a_command_can_handle_the_signals_that_lockctl_gets() {
     let pid = pid_in(&ready);
     signal(&child, Signal::TERM);
     assert_eq!(exit_of(&mut child), Some(5));
-    assert!(!runs(pid));
+    assert!(!is_running(pid));
     assert_eq!(cluster.control.holders("l"), 0);
 }
 
@@ -153,7 +154,7 @@ fn p3_ctrl_c_terminates_a_worker_even_if_its_script_then_succeeds() {
             test_cluster::signal(listener.unsigned_abs(), Signal::STOP);
         }
         keyboard.write_all(b"\x03").expect("it listens");
-        assert_eq!((exit_of(&mut terminal), runs(worker)), (Some(0), false));
+        assert_eq!((exit_of(&mut terminal), is_running(worker)), (Some(0), false));
     }
 }
 
@@ -166,7 +167,7 @@ fn a_lingering_process_continues_after_ctrl_z() {
     let job = format!("exec env --default-signal {} run --linger 1m l -- sh job", env!("CARGO_BIN_EXE_lockctl"));
     let (mut terminal, mut keyboard) = in_terminal(&cluster, directory.path(), &job);
     let first = pid_in(&directory.path().join("pid"));
-    until("the first process has ended", || !runs(first));
+    until("the first process has ended", || !is_running(first));
     keyboard.write_all(b"\x1ahello\n").expect("it listens");
     assert_eq!(exit_of(&mut terminal), Some(0));
     assert_eq!(fs::read_to_string(directory.path().join("log")).expect("text"), "hello\n");
@@ -228,7 +229,7 @@ fn lingering_processes_get_forwarded_signals() {
     until("the command has ended, and its child gets SIGTERM", || termed.exists());
     signal(&child, Signal::TERM);
     assert_eq!(exit_of(&mut child), Some(3));
-    assert!(!runs(pid_in(&file)));
+    assert!(!is_running(pid_in(&file)));
 }
 
 #[test]
@@ -249,7 +250,7 @@ fn lingering_processes_exit_before_the_lock_is_released() {
     let script = format!("sleep 20 > /dev/null 2>&1 & echo $! > {}; exit 3", file.display());
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", &script]);
     assert_eq!(exit, 3, "{stderr}");
-    assert!(!runs(pid_in(&file)));
+    assert!(!is_running(pid_in(&file)));
     assert_eq!(cluster.control.holders("l"), 0);
 }
 
@@ -284,7 +285,7 @@ fn l22_without_renewals_a_command_gets_sigterm_and_then_sigkill() {
     let mut child = command.stderr(Stdio::piped()).spawn().expect("it starts");
     let grandchild = pid_in(&file);
     cluster.control.freeze.store(true, Ordering::SeqCst);
-    until("the command's group is dead", || !runs(grandchild));
+    until("the command's group is dead", || !is_running(grandchild));
     assert!(termed.exists(), "SIGTERM came first");
     cluster.control.freeze.store(false, Ordering::SeqCst);
     assert_eq!(exit_of(&mut child), Some(76));
@@ -320,7 +321,7 @@ fn l22_a_command_is_terminated_in_time_even_if_stderr_is_blocked() {
     let mut child = command.stderr(full).spawn().expect("it starts");
     let pid = pid_in(&file);
     cluster.control.freeze.store(true, Ordering::SeqCst);
-    until("the command is dead", || !runs(pid));
+    until("the command is dead", || !is_running(pid));
     assert!(termed.exists(), "SIGTERM came while the lock was valid");
     cluster.control.freeze.store(false, Ordering::SeqCst);
     assert_eq!(exit_of(&mut child), Some(76));
@@ -346,7 +347,7 @@ fn a_lost_session_kills_the_command_at_once() {
     let asked = Instant::now();
     cluster.control.expire_all();
     assert_eq!(exit_of(&mut child), Some(76));
-    assert!(!runs(pid));
+    assert!(!is_running(pid));
     assert!(asked.elapsed() < Duration::from_secs(8), "with the next keep-alive, long before the deadline");
 }
 
@@ -389,7 +390,7 @@ fn every_terminating_signal_terminates_the_command_and_its_children() {
             program::signal(lockctl, *signal);
         }
         for (signal, (mut lockctl, processes)) in started {
-            until(&format!("the command has ended after {signal:?}"), || !processes.iter().any(|pid| runs(*pid)));
+            until(&format!("the command has ended after {signal:?}"), || !processes.iter().any(|pid| is_running(*pid)));
             lockctl.wait().expect("a child");
         }
     }
@@ -404,7 +405,7 @@ fn a_child_in_another_process_group_ends_before_the_lock_is_released() {
     let mut command =
         lockctl(&endpoints(&cluster), &["run", "--linger=0", "--grace=100ms", "l", "--", "sh", "-c", &script]);
     assert_eq!(exit_of(&mut command.current_dir(directory.path()).spawn().expect("it starts")), Some(3));
-    assert!(!runs(pid_in(&directory.path().join("pid"))));
+    assert!(!is_running(pid_in(&directory.path().join("pid"))));
     assert_eq!(cluster.control.holders("l"), 0);
 }
 
@@ -444,7 +445,7 @@ fn an_open_file_limit_is_either_rejected_or_harmless() {
         assert_eq!(cluster.control.holders("l"), 0, "{limit}");
         if exit == Some(0) {
             succeeded += 1;
-            assert!(stdout == "ok\n" && !runs(pid_in(&file)), "{limit}: {stdout}{stderr}");
+            assert!(stdout == "ok\n" && !is_running(pid_in(&file)), "{limit}: {stdout}{stderr}");
         } else {
             assert!(exit == Some(71) && stdout.is_empty() && stderr.lines().count() == 1, "{limit}: {exit:?} {stderr}");
         }
@@ -590,7 +591,7 @@ fn client_logging_is_off_by_default_and_has_no_colours_in_a_file() {
 fn a_try_gets_a_free_lock_on_a_slow_link() {
     let cluster = Cluster::start(1);
     cluster.control.mute_callbacks.store(true, Ordering::SeqCst);
-    cluster.control.way_ms.store(400, Ordering::SeqCst);
+    cluster.control.submission_delay_ms.store(400, Ordering::SeqCst);
     let (exit, stdout, stderr) = output(&endpoints(&cluster), &["run", "--try", "l", "--", "echo", "mine"]);
     assert_eq!((exit, stdout.as_str()), (0, "mine\n"), "{stderr}");
     let (exit, stdout, stderr) = output(&endpoints(&cluster), &["run", "--wait", "10ms", "l", "--", "echo", "mine"]);
@@ -602,7 +603,7 @@ fn a_cluster_that_does_not_answer_is_not_reported_as_a_lock_in_use() {
     in_parallel(&[&["--try"][..], &["--wait", "300ms"]], |how| {
         let cluster = Cluster::start(1);
         // Each response takes an hour, which is longer than the test waits.
-        cluster.control.way_ms.store(3_600_000, Ordering::SeqCst);
+        cluster.control.submission_delay_ms.store(3_600_000, Ordering::SeqCst);
         cluster.control.mute_callbacks.store(true, Ordering::SeqCst);
         let arguments = [&["run"], how, &["l", "--", "true"]].concat();
         let (exit, _, stderr) = output(&endpoints(&cluster), &arguments);
@@ -682,7 +683,7 @@ fn a_lock_is_held_while_processes_survive_sigkill() {
     let said = Lines::of(child.stderr.take());
     // A `sleep` that exits while being signalled no longer has an owner, so lockctl may list it as signalled.
     let line = std::iter::from_fn(|| said.next()).find(|line| !line.contains(" to sleep (")).expect("a line");
-    assert!(line.contains("survived SIGKILL") && runs(pid), "{line}");
+    assert!(line.contains("survived SIGKILL") && is_running(pid), "{line}");
     let (exit, _, stderr) = output(&endpoints(&cluster), &["run", "--wait", "1100ms", "l", "--", "true"]);
     assert_eq!(exit, 75, "no other client gets it meanwhile: {stderr}");
     fs::remove_file(path.join("pid")).expect("it is there");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::completions::completions;
 use crate::job::Job;
-use crate::program::{self, output, runs, until};
+use crate::program::{self, is_running, output, until};
 use crate::server::Server;
 use crate::watch::{event, watch};
 
@@ -20,7 +20,7 @@ fn jobs_start_in_order_within_the_limit_and_a_small_one_does_not_overtake_a_larg
     let (server, client) = Server::serving();
     let [(first, at_0), (second, at_1)] = [(); 2].map(|()| {
         let job = Job::spawn(&server, "--limit 3 s");
-        let started = job.started();
+        let started = job.wait_until_started();
         (job, started)
     });
     assert_eq!((at_0.slot, at_1.slot), (Some(0), Some(1)));
@@ -29,11 +29,11 @@ fn jobs_start_in_order_within_the_limit_and_a_small_one_does_not_overtake_a_larg
     let small = Job::spawn(&server, "--limit 3 s");
     until_waiting(&client, "s", 2);
     first.end(0);
-    let large_start = large.started();
+    let large_start = large.wait_until_started();
     assert!(large_start.slot == Some(0) && large_start.token > at_1.token);
     assert_eq!(block_on(client.inspect_semaphore("s")).expect("an answer").waiters.len(), 1, "the limit is reached");
     second.end(3);
-    let small_start = small.started();
+    let small_start = small.wait_until_started();
     assert!(small_start.slot == Some(1) && small_start.token > large_start.token);
     large.end(0);
     small.end(0);
@@ -45,7 +45,7 @@ fn a_run_that_gets_no_permit_names_a_holder_and_leaves_the_queue() {
     let (server, client) = Server::serving();
     let _lock = block_on(client.acquire("s", Mode::Exclusive)).expect("it is free");
     let job = Job::spawn(&server, "--name encoder --limit 1 s");
-    job.started();
+    job.wait_until_started();
     for how in ["--try", "--wait=100ms"] {
         let (exit, _, stderr) = output(&server.endpoint, &["run", how, "--limit", "1", "s", "--", "true"]);
         assert!(exit == 75 && stderr.contains("semaphore 's' was not acquired within"), "{exit} {stderr}");
@@ -64,7 +64,7 @@ fn a_run_that_gets_no_permit_names_a_holder_and_leaves_the_queue() {
 fn listings_and_completions_show_permits() {
     let (server, client) = Server::serving();
     let holder = Job::spawn(&server, "--name encoder --limit 3 --weight 2 gpu/1");
-    let token = holder.started().token;
+    let token = holder.wait_until_started().token;
     let waiter = Job::spawn(&server, "--limit 3 --weight 3 gpu/1");
     until_waiting(&client, "gpu/1", 1);
     let listed = server.json(&["semaphores", "gpu/"]);
@@ -97,9 +97,9 @@ fn listings_and_completions_show_permits() {
 fn a_force_released_permit_stops_its_command_before_the_next_starts_and_a_watch_shows_it() {
     let (server, client) = Server::serving();
     let mut forced = Job::spawn(&server, "--lease 5s --limit 1 s");
-    let started = forced.started();
+    let started = forced.wait_until_started();
     let other = Job::spawn(&server, "--limit 1 s-other");
-    other.started();
+    other.wait_until_started();
     let (_watch, events) = watch(&server, &["--json", "--exact", "s"]);
     assert_eq!(event(&events)["event"], "state");
     let state = event(&events);
@@ -110,8 +110,8 @@ fn a_force_released_permit_stops_its_command_before_the_next_starts_and_a_watch_
     let wrong = (started.token + 1000).to_string();
     assert_eq!(output(&server.endpoint, &["force-release", "s", "--token", &wrong]).0, 1);
     assert!(server.text(&["force-release", "s", "--token", &started.token.to_string()]).contains("revoked"));
-    next.started();
-    assert!(!runs(started.pid));
+    next.wait_until_started();
+    assert!(!is_running(started.pid));
     assert_eq!(forced.exit(), Some(76));
     next.end(0);
     for expected in ["permit_waiting", "permit_lost", "permit_granted", "permit_released"] {
@@ -124,9 +124,9 @@ fn a_force_released_permit_stops_its_command_before_the_next_starts_and_a_watch_
 fn l22_a_command_is_terminated_if_its_permit_is_not_renewed() {
     let (server, _client) = Server::serving();
     let mut job = Job::spawn(&server, "--lease 3s --limit 2 s");
-    let pid = job.started().pid;
+    let pid = job.wait_until_started().pid;
     test_cluster::signal(server.cluster.pid(1), Signal::STOP);
-    until("the command has ended", || !runs(pid));
+    until("the command has ended", || !is_running(pid));
     test_cluster::signal(server.cluster.pid(1), Signal::CONT);
     assert_eq!(job.exit(), Some(76));
 }

@@ -39,10 +39,10 @@ pub(crate) fn start_with_rules(expiring: &str, rules: Option<&str>) -> Launcher<
         fs::write(file(&format!("{name}.key")), key.serialize_pem()).expect("written");
     }
     let flags = [("cert", "member.pem"), ("key", "member.key"), ("ca", "ca.pem")];
-    cluster.extra[0] = flags.map(|(flag, name)| format!("--tls-{flag}={}", file(name))).into();
+    cluster.extra_arguments[0] = flags.map(|(flag, name)| format!("--tls-{flag}={}", file(name))).into();
     if let Some(rules) = rules {
         fs::write(file("rules.toml"), rules).expect("written");
-        cluster.extra[0].push(format!("--access-rules={}", file("rules.toml")));
+        cluster.extra_arguments[0].push(format!("--access-rules={}", file("rules.toml")));
     }
     cluster.spawn(1);
     let text = format!(
@@ -215,7 +215,7 @@ fn a_run_that_loses_its_lock_after_a_ca_change_reports_the_tls_failure() {
     let run = std::thread::spawn(move || status_and_output(&mut command));
     until("the command runs", || started.exists());
     cluster.kill(1);
-    cluster.extra[0] = other.extra[0].clone();
+    cluster.extra_arguments[0] = other.extra_arguments[0].clone();
     cluster.spawn(1);
     let (exit, text) = run.join().expect("it ends");
     let refusal = format!("last rejection: {}: ", cluster.endpoints[0]);

@@ -96,7 +96,7 @@ fn an_operator_sees_the_sender_and_the_deadline_and_ends_a_parked_lock() {
     assert!(parked["left_ms"].as_u64().is_some_and(|ms| (1..=600_000).contains(&ms)), "{parked}");
     let forced = shell(&server, &format!("lockctl force-release a --token {}", parked["token"]), 0);
     assert!(forced.ends_with("it is now free\n") && forced.lines().count() == 1, "{forced}");
-    waiter.started();
+    waiter.wait_until_started();
     shell(&server, CLAIM, 76);
     let is_recorded = |line: &str| line.contains("held, forced") && line.contains("parked for 10m by build");
     until("the history has it", || server.text(&["history", "a"]).lines().any(is_recorded));

@@ -24,7 +24,7 @@ fn the_chain_leads_from_a_job_through_a_lock_and_a_semaphore_to_the_process_that
     let middle = named(&server, "\u{1b}[31mmigration");
     assert_eq!(server.text(&["why"]), "no clients are waiting\n");
     let culprit = Job::spawn(&server, "--name backup --limit 1 disks");
-    let token = culprit.started().token;
+    let token = culprit.wait_until_started().token;
     let guard = block_on(middle.acquire("deploy/web", Mode::Exclusive)).expect("it is free");
     let text = server.text(&["why", "deploy/web"]);
     assert!(text.starts_with("no clients are waiting for 'deploy/web'\n") && text.contains("migration"), "{text}");
@@ -59,7 +59,7 @@ fn the_chain_leads_from_a_job_through_a_lock_and_a_semaphore_to_the_process_that
     assert_eq!(server.json(&["deadlocks"]), json!([]));
 
     culprit.end(0);
-    job.started();
+    job.wait_until_started();
     job.end(0);
     waiting.join().expect("it ends");
 }
@@ -92,7 +92,7 @@ fn two_clients_that_wait_for_each_other_are_listed_and_keep_waiting() {
 fn the_lock_name_or_process_id_of_a_job_leads_to_the_holder_that_blocks_its_inner_run() {
     let server = Server::start();
     let culprit = Job::spawn(&server, "--name pg-dump db/schema");
-    culprit.started();
+    culprit.wait_until_started();
     let inner = [env!("CARGO_BIN_EXE_lockctl"), "run", "--name", "migrate", "db/schema", "--", "true"];
     let mut outer = lockctl(&server.endpoint, &[&["run", "--name", "report", "nightly", "--"][..], &inner].concat());
     let mut outer = Process(outer.spawn().expect("it starts"));

@@ -41,12 +41,12 @@ pub(crate) struct Head {
     /// View of that op.
     pub(crate) view: u64,
     /// Header checksum of the previous frame.
-    pub(crate) previous: u32,
+    pub(crate) previous_checksum: u32,
 }
 
 impl Head {
     fn encode(&self, into: &mut [u8], offset: usize) {
-        put_words(into, offset, &[self.position, self.op, self.view, u64::from(self.previous)]);
+        put_words(into, offset, &[self.position, self.op, self.view, u64::from(self.previous_checksum)]);
     }
 
     fn decode(bytes: &[u8], offset: usize) -> Head {
@@ -54,7 +54,7 @@ impl Head {
             position: u64_at(bytes, offset),
             op: u64_at(bytes, offset + 8),
             view: u64_at(bytes, offset + 16),
-            previous: u64_at(bytes, offset + 24) as u32,
+            previous_checksum: u64_at(bytes, offset + 24) as u32,
         }
     }
 }
@@ -65,7 +65,7 @@ pub(crate) struct Bridge {
     pub(crate) from: u64,
     pub(crate) to: u64,
     /// Header checksum that the frame at `to` expects its predecessor to have.
-    pub(crate) previous: u32,
+    pub(crate) previous_checksum: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,14 +82,14 @@ pub(crate) struct Record {
     /// Last op of the log at that time.
     pub(crate) durable_op: u64,
     /// First and last of the ops before the head that no snapshot covers, or zeros if there are none.
-    pub(crate) lost: (u64, u64),
+    pub(crate) lost_ops: (u64, u64),
     pub(crate) boot_id: [u8; 16],
     pub(crate) flushes_proofs: bool,
     /// The snapshot in each area. The higher generation is the newer one.
     pub(crate) snapshots: [Option<StoredSnapshot>; 2],
     /// For each area's snapshot, the position where log replay can start because the snapshot covers all earlier ops.
     /// The frames there are still verified.
-    pub(crate) starts: [Head; 2],
+    pub(crate) replay_starts: [Head; 2],
     /// At most [`BRIDGES_MAX`], in log order.
     pub(crate) bridges: Vec<Bridge>,
     pub(crate) blob: Option<Vec<u8>>,
@@ -111,16 +111,16 @@ impl Record {
         put(into, 40, &self.opening.to_le_bytes());
         put(into, 48, &self.opening_position.to_le_bytes());
         self.head.encode(into, 56);
-        put_words(into, 88, &[self.durable_position, self.durable_op, self.lost.0, self.lost.1]);
+        put_words(into, 88, &[self.durable_position, self.durable_op, self.lost_ops.0, self.lost_ops.1]);
         put(into, 120, &self.boot_id);
         for (index, stored) in self.snapshots.iter().enumerate() {
             put(into, 136 + 48 * index, &StoredSnapshot::encode(stored.as_ref()));
         }
-        self.starts[0].encode(into, 232);
-        self.starts[1].encode(into, 264);
+        self.replay_starts[0].encode(into, 232);
+        self.replay_starts[1].encode(into, 264);
         for (index, bridge) in self.bridges.iter().enumerate() {
             let offset = BRIDGES_OFFSET + BRIDGE_BYTES * index;
-            put_words(into, offset, &[bridge.from, bridge.to, u64::from(bridge.previous)]);
+            put_words(into, offset, &[bridge.from, bridge.to, u64::from(bridge.previous_checksum)]);
         }
         into.extend_from_slice(blob);
 
@@ -143,11 +143,11 @@ impl Record {
             head: Head::decode(bytes, 56),
             durable_position: u64_at(bytes, 88),
             durable_op: u64_at(bytes, 96),
-            lost: (u64_at(bytes, 104), u64_at(bytes, 112)),
+            lost_ops: (u64_at(bytes, 104), u64_at(bytes, 112)),
             boot_id: id_at(bytes, 120),
             flushes_proofs: flags & FLUSHES_PROOFS != 0,
             snapshots: [StoredSnapshot::decode(&bytes[136..184]), StoredSnapshot::decode(&bytes[184..232])],
-            starts: [Head::decode(bytes, 232), Head::decode(bytes, 264)],
+            replay_starts: [Head::decode(bytes, 232), Head::decode(bytes, 264)],
             bridges: decode_bridges(bytes),
             blob: if flags & HAS_BLOB != 0 { Some(bytes[HEADER..].to_vec()) } else { None },
         };
@@ -157,7 +157,7 @@ impl Record {
     /// Whether a store could have written these positions, ops and counters. A forged record can have a valid checksum,
     /// and later arithmetic on its numbers must not overflow.
     fn has_plausible_numbers(&self) -> bool {
-        let [start_a, start_b] = self.starts;
+        let [start_a, start_b] = self.replay_starts;
         let positions =
             [self.opening_position, self.durable_position, self.head.position, start_a.position, start_b.position];
         let bridge_ends = self.bridges.iter().flat_map(|bridge| [bridge.from, bridge.to]);
@@ -166,7 +166,7 @@ impl Record {
         }
 
         // Adding 1 to an op number must not overflow.
-        let ops = [self.head.op, self.durable_op, self.lost.0, self.lost.1, start_a.op, start_b.op];
+        let ops = [self.head.op, self.durable_op, self.lost_ops.0, self.lost_ops.1, start_a.op, start_b.op];
         if ops.contains(&u64::MAX) {
             return false;
         }
@@ -186,7 +186,7 @@ impl Record {
     }
 
     /// View and number of the newest snapshot's op. Zeros if there is no snapshot.
-    pub(crate) fn covered(&self) -> (u64, u64) {
+    pub(crate) fn snapshot_viewstamp(&self) -> (u64, u64) {
         let stored = self.newest_snapshot().and_then(|area| self.snapshots[area]);
         stored.map_or((0, 0), |stored| (stored.meta.view, stored.meta.op))
     }
@@ -277,7 +277,7 @@ fn decode_bridges(bytes: &[u8]) -> Vec<Bridge> {
         if from >= to {
             break;
         }
-        bridges.push(Bridge { from, to, previous: u64_at(bytes, offset + 16) as u32 });
+        bridges.push(Bridge { from, to, previous_checksum: u64_at(bytes, offset + 16) as u32 });
     }
     bridges
 }

@@ -62,12 +62,12 @@ pub enum Error {
     )]
     OtherBoot,
     /// The store was formatted for another back end.
-    #[error("the data directory was formatted for the '{stored}' back end, not '{asked}'; open it with '{stored}'")]
+    #[error("the data directory was formatted for the '{stored}' back end, not '{requested}'; open it with '{stored}'")]
     OtherBackend {
         /// Back end that the store was formatted for.
         stored: Backend,
         /// Back end requested in the options.
-        asked: Backend,
+        requested: Backend,
     },
     /// The store uses a format version that this binary cannot read.
     #[error(
@@ -237,7 +237,7 @@ mod tests {
             Error::NotTmpfs { dir: dir.clone() },
             Error::NoRoom { dir, bytes: 1 },
             Error::OtherBoot,
-            Error::OtherBackend { stored: Backend::Shm, asked: Backend::File },
+            Error::OtherBackend { stored: Backend::Shm, requested: Backend::File },
             Error::Version { found: 9, known: 1 },
             Error::Damaged { part: Part::Control, detail: "no copy is intact" },
             Error::Io { doing: "flush", source: io::Error::other("gone") },

@@ -23,7 +23,7 @@ pub(crate) struct FlushProof {
     pub(crate) durable_op: u64,
     pub(crate) control_sequence: u64,
     /// No frame is written beyond this position until a later proof is durable.
-    pub(crate) reach: u64,
+    pub(crate) write_limit: u64,
 }
 
 /// A store's two flush proofs.
@@ -57,10 +57,10 @@ impl FlushProofs {
 
     /// Position beyond which no frame was written. Returns `u64::MAX` unless there are two consecutive proofs, because
     /// the durable proof may be the missing one.
-    pub(crate) fn reach(&self) -> u64 {
+    pub(crate) fn write_limit(&self) -> u64 {
         match self.found {
             [Some(newest), Some(other)] if newest.sequence == other.sequence.wrapping_add(1) => {
-                newest.reach.max(other.reach)
+                newest.write_limit.max(other.write_limit)
             }
             _ => u64::MAX,
         }
@@ -79,16 +79,16 @@ impl FlushProof {
             durable_position: u64_at(bytes, 16),
             durable_op: u64_at(bytes, 24),
             control_sequence: u64_at(bytes, 32),
-            reach: u64_at(bytes, 40),
+            write_limit: u64_at(bytes, 40),
         };
         let has_possible_positions =
-            is_plausible_position(proof.durable_position) && is_plausible_position(proof.reach);
+            is_plausible_position(proof.durable_position) && is_plausible_position(proof.write_limit);
         if has_possible_positions && proof.durable_op < u64::MAX { Some(proof) } else { None }
     }
 
     /// How far frames may extend once this proof is durable. There is no limit before the first proof.
-    pub(crate) fn reach_or_all(&self) -> u64 {
-        if self.sequence == 0 { u64::MAX } else { self.reach }
+    pub(crate) fn write_limit_or_max(&self) -> u64 {
+        if self.sequence == 0 { u64::MAX } else { self.write_limit }
     }
 
     /// Overwrites the older proof with this one.
@@ -99,7 +99,7 @@ impl FlushProof {
         put(&mut bytes, 16, &self.durable_position.to_le_bytes());
         put(&mut bytes, 24, &self.durable_op.to_le_bytes());
         put(&mut bytes, 32, &self.control_sequence.to_le_bytes());
-        put(&mut bytes, 40, &self.reach.to_le_bytes());
+        put(&mut bytes, 40, &self.write_limit.to_le_bytes());
         put(&mut bytes, 48, MAGIC);
         let sum = checksum(salt, &bytes[4..]);
         put(&mut bytes, 0, &sum.to_le_bytes());

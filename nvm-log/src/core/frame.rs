@@ -50,10 +50,10 @@ pub(crate) struct Header {
     pub(crate) class: Class,
     pub(crate) kind: u8,
     pub(crate) body_len: u32,
-    pub(crate) body_sum: u32,
+    pub(crate) body_checksum: u32,
     pub(crate) count: u32,
     /// Header checksum of the previous frame.
-    pub(crate) previous: u32,
+    pub(crate) previous_checksum: u32,
     pub(crate) position: u64,
     pub(crate) opening: u32,
     /// Distance from the durable end to this frame when it was created, in cache lines.
@@ -70,9 +70,9 @@ impl Header {
         // Build whole words, so that the CPU can load them for the checksum without stalling on narrower stores.
         let pair = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
         let mut words = [
-            pair(0, self.body_sum),
+            pair(0, self.body_checksum),
             pair(self.body_len, u32::from(self.class as u8) | u32::from(self.kind) << 8),
-            pair(self.count, self.previous),
+            pair(self.count, self.previous_checksum),
             self.position,
             pair(self.opening, self.durable_delta),
             self.first_op,
@@ -99,10 +99,10 @@ impl Header {
         let header = Header {
             class,
             kind: bytes[13],
-            body_sum: u32_at(bytes, 4),
+            body_checksum: u32_at(bytes, 4),
             body_len: u32_at(bytes, 8),
             count: u32_at(bytes, 16),
-            previous: u32_at(bytes, 20),
+            previous_checksum: u32_at(bytes, 20),
             position: u64_at(bytes, 24),
             opening: u32_at(bytes, 32),
             durable_delta: u32_at(bytes, 36),

@@ -39,18 +39,18 @@ struct Entry {
     end: u64,
     /// Header checksum that the first frame expects its predecessor to have. After a bridge, the predecessor is a
     /// damaged frame.
-    previous: u32,
+    previous_checksum: u32,
     /// Header checksum of the last frame.
-    sum: u32,
+    last_checksum: u32,
     /// Highest live op in these frames.
     last_op: u64,
     /// Whether the head may move past these frames. It may not if a later frame drops ops from these or earlier frames.
     is_boundary: bool,
     /// View and number of the log's last op after these frames.
-    after: (u64, u64),
+    last_viewstamp: (u64, u64),
     /// Lowest op at which the log ended before any batch, or after any truncation, among these frames. All later ops
     /// depend on these frames, which may have truncated and re-appended them.
-    lowest: u64,
+    lowest_op: u64,
 }
 
 /// Consecutive live ops of one view. An op is live if it is in the log and no truncation has
@@ -69,9 +69,9 @@ pub(crate) struct LogBuffer {
     opening: u32,
     tail: u64,
     /// Header checksum of the last frame.
-    previous: u32,
+    previous_checksum: u32,
     /// All frames before this position are durable.
-    durable: u64,
+    durable_position: u64,
     head: Head,
     /// Position of the head in the last durable control record.
     durable_head: u64,
@@ -95,8 +95,8 @@ impl LogBuffer {
             salt,
             opening: 0,
             tail: head.position,
-            previous: head.previous,
-            durable: head.position,
+            previous_checksum: head.previous_checksum,
+            durable_position: head.position,
             head,
             durable_head: head.position,
             floor: (head.view, head.op),
@@ -115,14 +115,23 @@ impl LogBuffer {
         let end = start.position;
         let after = (start.view, start.op);
         if end > position {
-            let previous = self.previous;
-            let sum = start.previous;
+            let previous = self.previous_checksum;
+            let sum = start.previous_checksum;
             let last_op = start.op;
             let lowest = start.op;
-            self.entries.push_back(Entry { position, end, previous, sum, last_op, is_boundary: true, after, lowest });
+            self.entries.push_back(Entry {
+                position,
+                end,
+                previous_checksum: previous,
+                last_checksum: sum,
+                last_op,
+                is_boundary: true,
+                last_viewstamp: after,
+                lowest_op: lowest,
+            });
         }
         self.tail = end;
-        self.previous = start.previous;
+        self.previous_checksum = start.previous_checksum;
         self.floor = after;
         self.last = after;
         self.skipped_end = end;
@@ -132,26 +141,26 @@ impl LogBuffer {
     pub(crate) fn jump(&mut self, to: u64, previous: u32) {
         assert!(to >= self.tail, "the tail never goes back");
         self.tail = to;
-        self.previous = previous;
+        self.previous_checksum = previous;
     }
 
     /// Advances the tail, so that the space before it is not overwritten. The last intact frame may end earlier.
     pub(crate) fn stop_at(&mut self, tail: u64) {
-        self.jump(tail, self.previous);
+        self.jump(tail, self.previous_checksum);
     }
 
     /// Marks all frames that were read as durable. New frames have this opening number.
     pub(crate) fn begin_opening(&mut self, opening: u32) {
         self.opening = opening;
-        self.durable = self.tail;
+        self.durable_position = self.tail;
     }
 
     pub(crate) fn tail(&self) -> u64 {
         self.tail
     }
 
-    pub(crate) fn durable(&self) -> u64 {
-        self.durable
+    pub(crate) fn durable_position(&self) -> u64 {
+        self.durable_position
     }
 
     pub(crate) fn head(&self) -> Head {
@@ -177,8 +186,8 @@ impl LogBuffer {
         (span.first_op <= op).then_some((span.view, op))
     }
 
-    pub(crate) fn previous(&self) -> u32 {
-        self.previous
+    pub(crate) fn previous_checksum(&self) -> u32 {
+        self.previous_checksum
     }
 
     pub(crate) fn geometry(&self) -> Geometry {
@@ -225,7 +234,7 @@ impl LogBuffer {
                 }
                 self.last = (view, last_op);
             }
-            Class::Truncation => self.cut(header.first_op - 1),
+            Class::Truncation => self.drop_ops_after(header.first_op - 1),
         }
 
         let lowest = match header.class {
@@ -235,15 +244,15 @@ impl LogBuffer {
         let entry = Entry {
             position: header.position,
             end: header.position + header.length(),
-            previous: self.previous,
-            sum,
+            previous_checksum: self.previous_checksum,
+            last_checksum: sum,
             last_op: header.last_op(),
             is_boundary: true,
-            after: self.last,
-            lowest,
+            last_viewstamp: self.last,
+            lowest_op: lowest,
         };
         self.tail = entry.end;
-        self.previous = sum;
+        self.previous_checksum = sum;
         self.add_to_index(entry);
     }
 
@@ -261,9 +270,9 @@ impl LogBuffer {
             // truncations within them do not matter.
             *last = Entry {
                 position: last.position,
-                previous: last.previous,
+                previous_checksum: last.previous_checksum,
                 last_op: last.last_op.max(entry.last_op),
-                lowest: last.lowest.min(entry.lowest),
+                lowest_op: last.lowest_op.min(entry.lowest_op),
                 ..entry
             };
         } else {
@@ -272,7 +281,7 @@ impl LogBuffer {
     }
 
     /// Drops every op after this one.
-    pub(crate) fn cut(&mut self, op: u64) {
+    pub(crate) fn drop_ops_after(&mut self, op: u64) {
         while self.live.back().is_some_and(|span| span.first_op > op) {
             self.live.pop_back();
         }
@@ -286,10 +295,10 @@ impl LogBuffer {
         // Stop at the first boundary that needs no change. The entries before it need none either, because an earlier
         // truncation has already dropped their ops after `op`.
         for entry in self.entries.iter_mut().rev() {
-            if entry.is_boundary && entry.after.1 <= op && entry.last_op <= op {
+            if entry.is_boundary && entry.last_viewstamp.1 <= op && entry.last_op <= op {
                 break;
             }
-            entry.is_boundary &= entry.after.1 <= op;
+            entry.is_boundary &= entry.last_viewstamp.1 <= op;
             entry.last_op = entry.last_op.min(op);
         }
         assert_eq!(self.last.1, op, "the live frames contain every op from the head to the last");
@@ -335,7 +344,7 @@ impl LogBuffer {
         let header = Header {
             kind: frame.kind,
             body_len: frame.body.len() as u32,
-            body_sum: checksum(self.salt, &frame.body),
+            body_checksum: checksum(self.salt, &frame.body),
             count: frame.count,
             first_op: frame.first_op,
             view: frame.view,
@@ -355,14 +364,14 @@ impl LogBuffer {
     }
 
     fn header(&self, class: Class) -> Header {
-        let durable_delta = ((self.tail - self.durable) / LINE) as u32;
+        let durable_delta = ((self.tail - self.durable_position) / LINE) as u32;
         Header {
             class,
             kind: 0,
             body_len: 0,
-            body_sum: 0,
+            body_checksum: 0,
             count: 0,
-            previous: self.previous,
+            previous_checksum: self.previous_checksum,
             position: self.tail,
             opening: self.opening,
             durable_delta,
@@ -408,7 +417,7 @@ impl LogBuffer {
 
     /// Whether there are frames that are not durable.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.tail != self.durable
+        self.tail != self.durable_position
     }
 
     /// Writes all frames and makes them durable.
@@ -417,7 +426,7 @@ impl LogBuffer {
         if self.is_dirty() {
             medium.flush().map_err(Error::io("flushing the log"))?;
         }
-        self.durable = self.tail;
+        self.durable_position = self.tail;
         Ok(())
     }
 
@@ -445,8 +454,12 @@ impl LogBuffer {
         let done = self.entries.iter().take_while(|entry| entry.last_op <= op);
         let (index, entry) = done.enumerate().filter(|(_, entry)| entry.is_boundary).last()?;
         let next = self.entries.get(index + 1);
-        let (position, previous) = next.map_or((self.tail, self.previous), |next| (next.position, next.previous));
-        Some((index, Head { position, op: entry.after.1, view: entry.after.0, previous }))
+        let (position, previous) =
+            next.map_or((self.tail, self.previous_checksum), |next| (next.position, next.previous_checksum));
+        Some((
+            index,
+            Head { position, op: entry.last_viewstamp.1, view: entry.last_viewstamp.0, previous_checksum: previous },
+        ))
     }
 
     /// Where reading can begin if a snapshot contains all ops up to this one.
@@ -461,22 +474,22 @@ impl LogBuffer {
             self.entries.pop_back();
         }
         let (from, previous, last) = match self.entries.back() {
-            Some(entry) => (entry.end, entry.sum, entry.after),
-            None => (self.head.position, self.head.previous, (self.head.view, self.head.op)),
+            Some(entry) => (entry.end, entry.last_checksum, entry.last_viewstamp),
+            None => (self.head.position, self.head.previous_checksum, (self.head.view, self.head.op)),
         };
-        self.cut(keep);
+        self.drop_ops_after(keep);
         if last.1 > keep {
             self.last = last
         }
-        self.previous = previous;
-        Bridge { from, to: self.tail, previous }
+        self.previous_checksum = previous;
+        Bridge { from, to: self.tail, previous_checksum: previous }
     }
 
     /// Drops the whole log, which then resumes at the tail with the op after this one.
     pub(crate) fn drop_all(&mut self, view: u64, op: u64) {
         self.entries.clear();
         self.live.clear();
-        self.head = Head { position: self.tail, op, view, previous: self.previous };
+        self.head = Head { position: self.tail, op, view, previous_checksum: self.previous_checksum };
         self.last = (view, op);
         self.floor = (view, op);
     }
@@ -484,8 +497,13 @@ impl LogBuffer {
     /// The first durable entry that starts at or after a position.
     pub(crate) fn stretch_at(&self, position: u64) -> Option<Stretch> {
         let index = self.entries.partition_point(|entry| entry.position < position);
-        let entry = self.entries.get(index).filter(|entry| entry.end <= self.durable)?;
-        Some(Stretch { position: entry.position, end: entry.end, previous: entry.previous, sum: entry.sum })
+        let entry = self.entries.get(index).filter(|entry| entry.end <= self.durable_position)?;
+        Some(Stretch {
+            position: entry.position,
+            end: entry.end,
+            previous_checksum: entry.previous_checksum,
+            last_checksum: entry.last_checksum,
+        })
     }
 
     /// The frames that were skipped when the store was opened, unless they have been released.
@@ -502,8 +520,8 @@ impl LogBuffer {
     pub(crate) fn last_op_unaffected_from(&self, position: u64) -> u64 {
         let index = self.entries.partition_point(|entry| entry.position < position);
         let before = index.checked_sub(1).and_then(|index| self.entries.get(index));
-        let before = before.map_or(self.head.op, |before| before.after.1);
-        self.entries.range(index..).map(|entry| entry.lowest).fold(before, u64::min)
+        let before = before.map_or(self.head.op, |before| before.last_viewstamp.1);
+        self.entries.range(index..).map(|entry| entry.lowest_op).fold(before, u64::min)
     }
 
     /// Frees the space before the head, now that the control record with that head is durable.

@@ -117,12 +117,12 @@ pub(crate) struct Scan {
     pub(crate) scanned_frames: u64,
     pub(crate) scanned_bytes: u64,
     /// From this position to the tail, nothing proves that the frames are durable.
-    pub(crate) proven: u64,
+    pub(crate) proven_durable_position: u64,
     /// Bridges over damage that lost no op.
     pub(crate) bridges: Vec<Bridge>,
     /// Positions after the damage where the log can start while losing only ops that a snapshot covers. The first is
     /// the earliest one after the last gap, so it keeps the most frames, and the second is the latest one.
-    pub(crate) resume: [Option<Head>; 2],
+    pub(crate) resume_points: [Option<Head>; 2],
 }
 
 /// What follows the last frame.
@@ -152,9 +152,9 @@ struct LogReader<'a, M> {
     bridges: Vec<Bridge>,
     scanned_frames: u64,
     scanned_bytes: u64,
-    proven: u64,
+    proven_durable_position: u64,
     /// See [`Scan`].
-    resume: [Option<Head>; 2],
+    resume_points: [Option<Head>; 2],
 }
 
 /// Reads a store's log. The log buffer must be empty, and positioned where reading starts.
@@ -173,16 +173,25 @@ pub(crate) fn scan<M: Medium>(
     } else {
         DurableEnd { position: proof.durable_position, op: proof.durable_op }
     };
-    let scanner = Scanner::new(medium, salt, log.geometry(), record, proofs.reach());
+    let scanner = Scanner::new(medium, salt, log.geometry(), record, proofs.write_limit());
     let proven = known.position.max(log.tail());
     let frames = Vec::new();
     let bridges = Vec::new();
     let scanned_frames = 0;
     let scanned_bytes = 0;
     let resume = [None; 2];
-    let reading =
-        LogReader { scanner, log, opening: 0, frames, bridges, scanned_frames, scanned_bytes, proven, resume };
-    reading.read(known, proofs.reach(), record)
+    let reading = LogReader {
+        scanner,
+        log,
+        opening: 0,
+        frames,
+        bridges,
+        scanned_frames,
+        scanned_bytes,
+        proven_durable_position: proven,
+        resume_points: resume,
+    };
+    reading.read(known, proofs.write_limit(), record)
 }
 
 impl<M: Medium> LogReader<'_, M> {
@@ -192,7 +201,7 @@ impl<M: Medium> LogReader<'_, M> {
             self.follow_chain()?;
             let tail = self.log.tail();
             let signs = self.scanner.find_tail_evidence(tail, reach)?;
-            let durable = known.position.max(signs.durable).min(self.scanner.end());
+            let durable = known.position.max(signs.durable_position).min(self.scanner.end());
             if durable <= tail {
                 let ending = classify_end(tail, &signs, record.flushes_proofs);
                 return Ok(self.into_scan(ending));
@@ -203,11 +212,11 @@ impl<M: Medium> LogReader<'_, M> {
             if let Some(link) = self.find_bridge_target(durable)?
                 && has_room_for_bridge
             {
-                self.proven = self.proven.max(durable);
+                self.proven_durable_position = self.proven_durable_position.max(durable);
                 self.bridge_damage(link)?;
             } else {
                 let next = self.scanner.next_intact_frame(tail, durable, self.opening)?;
-                return self.read_beyond_damage(next, durable, known, &signs, record.covered().1);
+                return self.read_beyond_damage(next, durable, known, &signs, record.snapshot_viewstamp().1);
             }
         }
     }
@@ -229,9 +238,17 @@ impl<M: Medium> LogReader<'_, M> {
     fn follow_chain(&mut self) -> Result<(), Error> {
         loop {
             while let Some(bridge) = self.scanner.bridge_at(self.log.tail()) {
-                self.jump(Link { position: bridge.to, previous: bridge.previous, opening: self.opening })?;
+                self.jump(Link {
+                    position: bridge.to,
+                    previous_checksum: bridge.previous_checksum,
+                    opening: self.opening,
+                })?;
             }
-            let link = Link { position: self.log.tail(), previous: self.log.previous(), opening: self.opening };
+            let link = Link {
+                position: self.log.tail(),
+                previous_checksum: self.log.previous_checksum(),
+                opening: self.opening,
+            };
             let Some((header, sum, body)) = self.scanner.next(link)? else { return Ok(()) };
             if !self.log.can_accept(&header) {
                 return Ok(());
@@ -244,7 +261,7 @@ impl<M: Medium> LogReader<'_, M> {
 
     fn note_accepted(&mut self, header: &Header) {
         self.opening = header.opening;
-        self.proven = self.proven.max(header.durable_position());
+        self.proven_durable_position = self.proven_durable_position.max(header.durable_position());
         self.scanned_frames += 1;
         self.scanned_bytes += header.length();
     }
@@ -260,7 +277,11 @@ impl<M: Medium> LogReader<'_, M> {
 
     /// Continues after damage that lost no op, and adds a bridge.
     fn bridge_damage(&mut self, link: Link) -> Result<(), Error> {
-        self.bridges.push(Bridge { from: self.log.tail(), to: link.position, previous: link.previous });
+        self.bridges.push(Bridge {
+            from: self.log.tail(),
+            to: link.position,
+            previous_checksum: link.previous_checksum,
+        });
         self.jump(link)
     }
 
@@ -268,10 +289,10 @@ impl<M: Medium> LogReader<'_, M> {
     /// which ops were dropped. The bridge does not record them, so they are dropped again on every opening.
     fn jump(&mut self, link: Link) -> Result<(), Error> {
         if let Some(last_op) = self.preceding_op(link)? {
-            cut(&mut self.frames, last_op);
-            self.log.cut(last_op);
+            drop_ops_after(&mut self.frames, last_op);
+            self.log.drop_ops_after(last_op);
         }
-        self.log.jump(link.position, link.previous);
+        self.log.jump(link.position, link.previous_checksum);
         Ok(())
     }
 
@@ -311,7 +332,7 @@ impl<M: Medium> LogReader<'_, M> {
         }
 
         self.log.stop_at(end.max(durable));
-        self.proven = self.log.tail();
+        self.proven_durable_position = self.log.tail();
         let ending = LogEnd::Corrupt(beyond.missing_or_last(), beyond.last_op);
         Ok(self.into_scan(ending))
     }
@@ -334,8 +355,8 @@ impl<M: Medium> LogReader<'_, M> {
             if header.class == Class::Batch && header.first_op - 1 <= covered_op {
                 let op = header.first_op - 1;
                 let view = header.previous_view;
-                let head = Head { position: header.position, op, view, previous: header.previous };
-                let [earliest, latest] = &mut self.resume;
+                let head = Head { position: header.position, op, view, previous_checksum: header.previous_checksum };
+                let [earliest, latest] = &mut self.resume_points;
                 if follows_gap {
                     *earliest = Some(head);
                 }
@@ -343,7 +364,7 @@ impl<M: Medium> LogReader<'_, M> {
             }
 
             apply(&mut self.frames, &header, body);
-            link = Link { position: link.position + header.length(), previous: sum, opening: header.opening };
+            link = Link { position: link.position + header.length(), previous_checksum: sum, opening: header.opening };
             self.opening = header.opening;
             self.scanned_frames += 1;
             self.scanned_bytes += header.length();
@@ -352,16 +373,16 @@ impl<M: Medium> LogReader<'_, M> {
     }
 
     fn into_scan(self, ending: LogEnd) -> Scan {
-        let proven = self.proven.min(self.log.tail());
+        let proven = self.proven_durable_position.min(self.log.tail());
         Scan {
             log: self.log,
             frames: self.frames,
             ending,
             scanned_frames: self.scanned_frames,
             scanned_bytes: self.scanned_bytes,
-            proven,
+            proven_durable_position: proven,
             bridges: self.bridges,
-            resume: self.resume,
+            resume_points: self.resume_points,
         }
     }
 }
@@ -401,11 +422,11 @@ impl BeyondDamage {
             // The op we know under this number is stale, because missing frames dropped and replaced it. The floor (the
             // op before the log) cannot be dropped, so the op after it counts as missing instead.
             let outdated_op = previous_op.max(self.floor.1 + 1);
-            self.cut(outdated_op - 1, frames);
+            self.drop_ops_after(outdated_op - 1, frames);
             self.missing.push(outdated_op..=outdated_op);
         } else {
             // If there are later ops, this frame or a truncation in the gap has dropped them.
-            self.cut(previous_op, frames);
+            self.drop_ops_after(previous_op, frames);
         }
 
         // Only a batch closes a gap, because a truncation does not record the view of the last op that it keeps.
@@ -434,8 +455,8 @@ impl BeyondDamage {
     }
 
     /// Drops every op after this one, from the frames and from the missing ops.
-    fn cut(&mut self, op: u64, frames: &mut Vec<Frame>) {
-        cut(frames, op);
+    fn drop_ops_after(&mut self, op: u64, frames: &mut Vec<Frame>) {
+        drop_ops_after(frames, op);
         self.missing.retain(|range| *range.start() <= op);
         if let Some(last) = self.missing.last_mut() {
             *last = *last.start()..=op.min(*last.end());
@@ -453,7 +474,7 @@ impl BeyondDamage {
         }
         // The missing frames dropped ops. The last remaining op may have been replaced.
         let op = at_end.unwrap_or(self.last_op).clamp(self.floor.1 + 1, self.last_op.max(self.floor.1 + 1));
-        self.cut(op - 1, frames);
+        self.drop_ops_after(op - 1, frames);
         self.missing.push(op..=op);
         self.last_op = op;
     }
@@ -485,7 +506,7 @@ fn view_at(frames: &[Frame], floor: (u64, u64), op: u64) -> Option<u64> {
 fn classify_end(tail: u64, signs: &TailEvidence, flushes_proofs: bool) -> LogEnd {
     match signs.end - tail {
         0 => LogEnd::Clean,
-        dropped if signs.has_later && !flushes_proofs => LogEnd::Uncertain(dropped),
+        dropped if signs.has_later_frames && !flushes_proofs => LogEnd::Uncertain(dropped),
         dropped => LogEnd::Torn(dropped),
     }
 }
@@ -502,12 +523,12 @@ pub(crate) fn apply(frames: &mut Vec<Frame>, header: &Header, body: &[u8]) {
             previous: (header.previous_view, header.first_op - 1),
             body: body.to_vec(),
         }),
-        Class::Truncation => cut(frames, header.first_op - 1),
+        Class::Truncation => drop_ops_after(frames, header.first_op - 1),
     }
 }
 
 /// Drops every op after this one.
-pub(crate) fn cut(frames: &mut Vec<Frame>, last_op: u64) {
+pub(crate) fn drop_ops_after(frames: &mut Vec<Frame>, last_op: u64) {
     while frames.last().is_some_and(|frame| frame.first_op > last_op) {
         frames.pop();
     }

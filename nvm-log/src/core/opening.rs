@@ -56,17 +56,26 @@ impl<M: Medium> Store<M> {
             Some((scan, end)) => (scan, Some(SkippedFrames { superblock, record: record.clone(), end })),
             None => (scan_from_head(&media.store, &superblock, &record, &proofs)?, None),
         };
-        let Scan { log, mut frames, ending, scanned_frames, scanned_bytes, proven, bridges, .. } = scan;
+        let Scan {
+            log,
+            mut frames,
+            ending,
+            scanned_frames,
+            scanned_bytes,
+            proven_durable_position: proven,
+            bridges,
+            ..
+        } = scan;
         let left_behind_op = (log.head() != record.head).then_some(log.head().op);
         let was_fresh = is_fresh(&record, &log, &ending);
         scanner::rewrite_range(&mut media.store, geometry, proven, log.tail())?;
         media.store.flush().map_err(Error::io("flushing the log"))?;
 
-        let outcome = outcome(&ending, record.lost, was_fresh);
+        let outcome = outcome(&ending, record.lost_ops, was_fresh);
         let damage = Damage::found(&ending);
         record.bridges.extend(bridges);
         let store = Store::new(media, superblock, record, log);
-        let mut store = Store { control_pending: true, proof, reach: 0, damage, ..store };
+        let mut store = Store { control_pending: true, proof, write_limit: 0, damage, ..store };
         // A log that ends before the snapshot contains no op that is still needed, so it resumes after the snapshot's
         // op.
         if let Some((meta, _)) = &snapshot
@@ -109,7 +118,7 @@ impl<M: Medium> Store<M> {
         self.flush()?;
         // The proof must be durable before frames use the reach that it allows.
         self.media.store.flush().map_err(Error::io("flushing the flush mark"))?;
-        self.reach = self.proof.reach;
+        self.write_limit = self.proof.write_limit;
         Ok(())
     }
 }
@@ -159,7 +168,7 @@ fn scan_from_head<M: Medium>(
 
     // If the snapshot covers all damaged ops, the log can start after the damage. Try the head that keeps the most
     // frames first, because other members may have lost them.
-    let [earliest, latest] = full_scan.resume;
+    let [earliest, latest] = full_scan.resume_points;
     for head in [earliest, start_after_snapshot(record, superblock), latest].into_iter().flatten() {
         let scan = log_reader::scan(medium, salt, LogBuffer::new(geometry, salt, head), record, proofs)?;
         if !contradicts_snapshot(&scan.log, record) && !is_corrupt(&scan) {
@@ -180,20 +189,20 @@ fn is_corrupt(scan: &Scan) -> bool {
 /// Whether the log has a different view for the newest snapshot's last op, which means that it does not continue that
 /// snapshot.
 fn contradicts_snapshot(log: &LogBuffer, record: &Record) -> bool {
-    let (view, op) = record.covered();
+    let (view, op) = record.snapshot_viewstamp();
     log.viewstamp_at(op).is_some_and(|in_log| in_log != (view, op))
 }
 
 /// Where the newest snapshot allows reading to start, if that position is in the live part of the log.
 fn start_after_snapshot(record: &Record, superblock: &Superblock) -> Option<Head> {
-    let start = record.starts[record.newest_snapshot()?];
+    let start = record.replay_starts[record.newest_snapshot()?];
     let beyond_head = start.position.checked_sub(record.head.position)?;
     (1..=superblock.geometry.log_bytes).contains(&beyond_head).then_some(start)
 }
 
 fn is_fresh(record: &Record, log: &LogBuffer, ending: &LogEnd) -> bool {
     let unused = record.head.position == 0 && log.tail() == 0 && *ending == LogEnd::Clean;
-    unused && record.blob.is_none() && record.snapshots == [None, None] && record.lost == (0, 0)
+    unused && record.blob.is_none() && record.snapshots == [None, None] && record.lost_ops == (0, 0)
 }
 
 /// Reads the newest intact snapshot that the log continues from, and discards damaged ones. If there is none, the ops
@@ -214,7 +223,7 @@ fn read_snapshot<M: Medium>(
         record.snapshots[area] = None;
     }
     if record.head.op > 0 {
-        record.lost = (1, record.head.op);
+        record.lost_ops = (1, record.head.op);
     }
     Ok(None)
 }

@@ -46,7 +46,7 @@ impl<M: Medium> Store<M> {
     pub fn repair(&mut self, suffix: &[Frame]) -> Result<(), Error> {
         self.check()?;
         let (damage, keep, need_bytes) = self.check_repair(suffix)?;
-        self.ensure_reach(need_bytes)?;
+        self.ensure_write_limit(need_bytes)?;
 
         let position = damage.position.unwrap_or(self.log.tail());
         let bridge = self.log.bridge_to_tail(position, keep);

@@ -28,7 +28,7 @@ pub(crate) struct Scanner<'a, M> {
 pub(crate) struct Link {
     pub(crate) position: u64,
     /// Header checksum of the previous frame.
-    pub(crate) previous: u32,
+    pub(crate) previous_checksum: u32,
     /// Opening number of the previous frame.
     pub(crate) opening: u32,
 }
@@ -39,20 +39,20 @@ pub(crate) struct Stretch {
     pub(crate) position: u64,
     pub(crate) end: u64,
     /// Header checksum of the previous frame.
-    pub(crate) previous: u32,
+    pub(crate) previous_checksum: u32,
     /// Header checksum of the last frame.
-    pub(crate) sum: u32,
+    pub(crate) last_checksum: u32,
 }
 
 impl Stretch {
     /// The position of the first frame.
     pub(crate) fn start(&self) -> Link {
-        Link { position: self.position, previous: self.previous, opening: 0 }
+        Link { position: self.position, previous_checksum: self.previous_checksum, opening: 0 }
     }
 
     /// Whether a chain that has reached this position has passed exactly these frames.
     pub(crate) fn ends_at(&self, link: Link) -> bool {
-        (link.position, link.previous) == (self.end, self.sum)
+        (link.position, link.previous_checksum) == (self.end, self.last_checksum)
     }
 }
 
@@ -66,9 +66,9 @@ pub(crate) struct TailEvidence {
     pub(crate) end: u64,
     /// Whether more than one frame was written after the chain, as shown by an intact header further on or an
     /// unreadable range.
-    pub(crate) has_later: bool,
+    pub(crate) has_later_frames: bool,
     /// Highest durable end found in any header.
-    pub(crate) durable: u64,
+    pub(crate) durable_position: u64,
     /// Highest op found in any header.
     pub(crate) last_op: u64,
 }
@@ -114,7 +114,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
             return Ok(None);
         }
         let Some((header, sum)) = self.header(link.position)? else { return Ok(None) };
-        let chained = header.previous == link.previous && header.opening >= link.opening;
+        let chained = header.previous_checksum == link.previous_checksum && header.opening >= link.opening;
         if !chained {
             return Ok(None);
         }
@@ -125,7 +125,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
     pub(crate) fn follow(&mut self, mut link: Link, until: u64) -> Result<Option<Link>, Error> {
         while link.position < until {
             let Some((header, sum, _)) = self.next(link)? else { return Ok(None) };
-            link = Link { position: link.position + header.length(), previous: sum, opening: header.opening };
+            link = Link { position: link.position + header.length(), previous_checksum: sum, opening: header.opening };
         }
         Ok(Some(link))
     }
@@ -138,7 +138,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
                 && header.opening >= opening
                 && self.with_body(header, sum)?.is_some()
             {
-                return Ok(Some(Link { position, previous: header.previous, opening }));
+                return Ok(Some(Link { position, previous_checksum: header.previous_checksum, opening }));
             }
             position += LINE;
         }
@@ -151,7 +151,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
         }
         let salt = self.salt;
         let body = &self.window.bytes(header.position, header.length())?[HEADER..HEADER + header.body_len as usize];
-        let is_whole = checksum(salt, body) == header.body_sum;
+        let is_whole = checksum(salt, body) == header.body_checksum;
         Ok(is_whole.then_some((header, sum, body)))
     }
 
@@ -171,15 +171,15 @@ impl<'a, M: Medium> Scanner<'a, M> {
         }
         if !self.window.is_readable(tail)? {
             signs.end = tail + LINE;
-            signs.has_later = true;
+            signs.has_later_frames = true;
         }
 
         let mut position = tail;
         while let Some(candidate) = self.next_header_candidate(position, end)? {
             if let Some((header, _)) = self.header(candidate)? {
                 signs.end = signs.end.max(candidate + header.length());
-                signs.has_later |= candidate > tail;
-                signs.durable = signs.durable.max(header.durable_position());
+                signs.has_later_frames |= candidate > tail;
+                signs.durable_position = signs.durable_position.max(header.durable_position());
                 signs.last_op = signs.last_op.max(header.last_op());
             }
             position = candidate + LINE;
@@ -219,7 +219,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
 struct Window<'a, M> {
     medium: &'a M,
     geometry: Geometry,
-    reach: u64,
+    write_limit: u64,
     buffer: Vec<u8>,
     start: u64,
     len: u64,
@@ -227,7 +227,7 @@ struct Window<'a, M> {
 
 impl<'a, M: Medium> Window<'a, M> {
     fn new(medium: &'a M, geometry: Geometry, reach: u64) -> Self {
-        Window { medium, geometry, reach, buffer: Vec::new(), start: 0, len: 0 }
+        Window { medium, geometry, write_limit: reach, buffer: Vec::new(), start: 0, len: 0 }
     }
 
     #[inline]
@@ -255,7 +255,7 @@ impl<'a, M: Medium> Window<'a, M> {
 
     #[cold]
     fn fill(&mut self, position: u64, len: u64) -> Result<(), Error> {
-        let ahead = self.reach.saturating_sub(position).min(WINDOW_BYTES);
+        let ahead = self.write_limit.saturating_sub(position).min(WINDOW_BYTES);
         let wanted = len.max(ahead).min(self.geometry.bytes_to_end(position));
         self.buffer.resize(self.buffer.len().max(wanted as usize), 0);
         let into = &mut self.buffer[..wanted as usize];

@@ -65,7 +65,7 @@ pub struct Scrubbed {
     /// Bytes that were read.
     pub bytes: u64,
     /// Whether the round is complete. The next call begins a new one.
-    pub is_round: bool,
+    pub is_round_complete: bool,
     /// The damage that was found.
     pub findings: Vec<Finding>,
 }
@@ -164,7 +164,7 @@ impl<M: Medium> Store<M> {
 
     /// Plans a step at the start of the log. `paused_at` is where the last step stopped within the skipped frames.
     fn plan_start(&self, paused_at: Option<Link>, budget_bytes: u64) -> Work {
-        let end = self.log.durable();
+        let end = self.log.durable_position();
         match self.log.skipped_stretch() {
             Some(stretch) if paused_at.is_some() || stretch.end - stretch.position > budget_bytes => {
                 let from = paused_at.unwrap_or(stretch.start());
@@ -207,7 +207,7 @@ impl<M: Medium> Store<M> {
         self.scrub_cursor = next;
         self.counters.scrubbed_bytes += bytes;
         self.counters.scrub_findings += findings.len() as u64;
-        Ok(Scrubbed { bytes, is_round: next == Cursor::NewRound, findings })
+        Ok(Scrubbed { bytes, is_round_complete: next == Cursor::NewRound, findings })
     }
 
     fn still_relies_on(&self, mismatch: Mismatch) -> bool {
@@ -255,7 +255,7 @@ impl<M: Medium> Store<M> {
     /// overwriting the older one.
     fn fall_back_from(&mut self, area: usize) {
         let other = self.record.snapshots[1 - area];
-        if self.unfinished.is_none() && other.is_some_and(|other| other.meta.op >= self.log.head().op) {
+        if self.unfinished_snapshot.is_none() && other.is_some_and(|other| other.meta.op >= self.log.head().op) {
             self.record.snapshots[area] = None;
             self.control_pending = true;
         }

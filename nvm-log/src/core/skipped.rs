@@ -6,7 +6,7 @@
 
 use crate::core::control::{Head, Record};
 use crate::core::frame::Class;
-use crate::core::log_reader::{apply, cut};
+use crate::core::log_reader::{apply, drop_ops_after};
 use crate::core::scanner::{Link, Scanner};
 use crate::core::superblock::Superblock;
 use crate::medium::Medium;
@@ -41,7 +41,7 @@ impl SkippedFrames {
     /// Fails on any I/O error other than an unreadable range.
     pub fn read(&self, medium: &impl Medium) -> Result<Vec<Frame>, Error> {
         let mut frames = self.intact_frames(medium)?;
-        cut(&mut frames, self.end.op);
+        drop_ops_after(&mut frames, self.end.op);
 
         // A damaged frame may have been a truncation, so an intact frame before it may be stale. A frame is valid only
         // if the next one refers to its view and op.
@@ -60,15 +60,16 @@ impl SkippedFrames {
         let head = self.record.head;
         let mut scanner = Scanner::new(medium, salt, geometry, &self.record, self.end.position);
         let mut frames = Vec::new();
-        let mut link = Link { position: head.position, previous: head.previous, opening: 0 };
+        let mut link = Link { position: head.position, previous_checksum: head.previous_checksum, opening: 0 };
         while link.position < self.end.position {
             if let Some((header, sum, body)) = scanner.next(link)? {
                 if header.class == Class::Batch {
                     // The truncation before this batch may be damaged.
-                    cut(&mut frames, header.first_op - 1);
+                    drop_ops_after(&mut frames, header.first_op - 1);
                 }
                 apply(&mut frames, &header, body);
-                link = Link { position: link.position + header.length(), previous: sum, opening: header.opening };
+                link =
+                    Link { position: link.position + header.length(), previous_checksum: sum, opening: header.opening };
             } else if let Some(after_damage) =
                 scanner.next_intact_frame(link.position, self.end.position, link.opening)?
             {

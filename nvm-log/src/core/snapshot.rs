@@ -33,7 +33,7 @@ pub(crate) struct StoredSnapshot {
     pub(crate) generation: u64,
     pub(crate) meta: SnapshotMeta,
     pub(crate) bytes: u64,
-    pub(crate) manifest_sum: u32,
+    pub(crate) manifest_checksum: u32,
 }
 
 impl StoredSnapshot {
@@ -44,7 +44,7 @@ impl StoredSnapshot {
             for (index, word) in words.iter().enumerate() {
                 put(&mut bytes, 8 * index, &word.to_le_bytes());
             }
-            put(&mut bytes, 40, &stored.manifest_sum.to_le_bytes());
+            put(&mut bytes, 40, &stored.manifest_checksum.to_le_bytes());
             put(&mut bytes, 44, &1u32.to_le_bytes());
         }
         bytes
@@ -55,7 +55,12 @@ impl StoredSnapshot {
         let generation = u64_at(bytes, 0);
         let size = u64_at(bytes, 32);
         let manifest_sum = u32_at(bytes, 40);
-        (u32_at(bytes, 44) == 1).then_some(StoredSnapshot { generation, meta, bytes: size, manifest_sum })
+        (u32_at(bytes, 44) == 1).then_some(StoredSnapshot {
+            generation,
+            meta,
+            bytes: size,
+            manifest_checksum: manifest_sum,
+        })
     }
 }
 
@@ -82,14 +87,14 @@ pub(crate) struct UnfinishedSnapshot {
     salt: u64,
     bytes: u64,
     /// Checksums of the chunks so far. The last chunk may be incomplete.
-    sums: Vec<u32>,
+    checksums: Vec<u32>,
     /// Size of the area before this snapshot.
     area_bytes: u64,
 }
 
 impl UnfinishedSnapshot {
     fn new(salt: u64, generation: u64, meta: SnapshotMeta, area_bytes: u64) -> UnfinishedSnapshot {
-        UnfinishedSnapshot { meta, generation, salt, bytes: 0, sums: Vec::new(), area_bytes }
+        UnfinishedSnapshot { meta, generation, salt, bytes: 0, checksums: Vec::new(), area_bytes }
     }
 
     /// Writes and flushes the next part of the data.
@@ -97,8 +102,8 @@ impl UnfinishedSnapshot {
         let size = self.bytes.saturating_add(data.len() as u64);
         let end = checksums_offset(size).filter(|&end| end <= u64::MAX / 2);
         let too_large = Error::TooLarge { what: "snapshot", bytes: size, limit_bytes: u64::MAX / 2 };
-        Self::reserve(area, end.ok_or(too_large)?).map_err(|source| failed(size, source))?;
-        write_over(area, DATA + self.bytes, data).map_err(|source| failed(size, source))?;
+        Self::reserve(area, end.ok_or(too_large)?).map_err(|source| snapshot_error(size, source))?;
+        write_over(area, DATA + self.bytes, data).map_err(|source| snapshot_error(size, source))?;
         self.update_checksums(data);
         self.flush(area)
     }
@@ -106,16 +111,21 @@ impl UnfinishedSnapshot {
     /// Writes the checksums and the header, and makes the whole snapshot durable.
     fn finish(self, area: &mut impl Medium) -> Result<StoredSnapshot, Error> {
         let mut manifest = header(self.generation, self.meta, self.bytes);
-        manifest.extend(self.sums.iter().flat_map(|sum| sum.to_le_bytes()));
+        manifest.extend(self.checksums.iter().flat_map(|sum| sum.to_le_bytes()));
         let manifest_sum = checksum(self.salt, &manifest[8..]);
         put(&mut manifest, 4, &manifest_sum.to_le_bytes());
         let at = DATA + self.bytes.next_multiple_of(PAGE);
         let sums = &manifest[HEADER..];
-        Self::reserve(area, at + sums.len() as u64).map_err(|source| self.failed(source))?;
-        write_over(area, at, sums).map_err(|source| self.failed(source))?;
-        write_over(area, 0, &manifest[..HEADER]).map_err(|source| self.failed(source))?;
+        Self::reserve(area, at + sums.len() as u64).map_err(|source| self.snapshot_error(source))?;
+        write_over(area, at, sums).map_err(|source| self.snapshot_error(source))?;
+        write_over(area, 0, &manifest[..HEADER]).map_err(|source| self.snapshot_error(source))?;
         self.flush(area)?;
-        Ok(StoredSnapshot { generation: self.generation, meta: self.meta, bytes: self.bytes, manifest_sum })
+        Ok(StoredSnapshot {
+            generation: self.generation,
+            meta: self.meta,
+            bytes: self.bytes,
+            manifest_checksum: manifest_sum,
+        })
     }
 
     /// Adds data to the size and to the checksums. Its first bytes can complete the last chunk of the previous part.
@@ -124,11 +134,11 @@ impl UnfinishedSnapshot {
             let within = self.bytes % CHUNK_BYTES;
             let (now, later) = data.split_at(data.len().min((CHUNK_BYTES - within) as usize));
             if within > 0
-                && let Some(sum) = self.sums.last_mut()
+                && let Some(sum) = self.checksums.last_mut()
             {
                 *sum = extend_checksum(*sum, now);
             } else {
-                self.sums.push(checksum(self.salt, now));
+                self.checksums.push(checksum(self.salt, now));
             }
             self.bytes += now.len() as u64;
             data = later;
@@ -147,11 +157,11 @@ impl UnfinishedSnapshot {
 
     fn flush(&self, area: &mut impl Medium) -> Result<(), Error> {
         // Some file systems do not report that they are full until the flush.
-        area.flush().map_err(|source| self.failed(source))
+        area.flush().map_err(|source| self.snapshot_error(source))
     }
 
-    fn failed(&self, source: io::Error) -> Error {
-        failed(self.bytes, source)
+    fn snapshot_error(&self, source: io::Error) -> Error {
+        snapshot_error(self.bytes, source)
     }
 }
 
@@ -164,13 +174,13 @@ impl<M: Medium> Store<M> {
     pub fn begin_snapshot(&mut self, meta: SnapshotMeta) -> Result<(), Error> {
         self.check()?;
         let generation =
-            1 + self.newest().and_then(|area| self.record.snapshots[area]).map_or(0, |stored| stored.generation);
+            1 + self.newest_area().and_then(|area| self.record.snapshots[area]).map_or(0, |stored| stored.generation);
         // If this snapshot is abandoned, the space that an earlier unfinished one added to the area is freed too.
-        let area_bytes = match &self.unfinished {
+        let area_bytes = match &self.unfinished_snapshot {
             Some(before) => before.area_bytes,
             None => self.media.areas[self.spare_area()].size(),
         };
-        self.unfinished = Some(UnfinishedSnapshot::new(self.superblock.salt, generation, meta, area_bytes));
+        self.unfinished_snapshot = Some(UnfinishedSnapshot::new(self.superblock.salt, generation, meta, area_bytes));
         Ok(())
     }
 
@@ -182,7 +192,7 @@ impl<M: Medium> Store<M> {
     pub fn append_snapshot(&mut self, data: &[u8]) -> Result<(), Error> {
         self.check()?;
         let spare = self.spare_area();
-        let unfinished = self.unfinished.as_mut().ok_or(Error::NoSnapshot)?;
+        let unfinished = self.unfinished_snapshot.as_mut().ok_or(Error::NoSnapshot)?;
         let area_bytes = unfinished.area_bytes;
         let written = unfinished.append(&mut self.media.areas[spare], data);
         self.abort_snapshot_if_disk_full(area_bytes, written)
@@ -197,7 +207,7 @@ impl<M: Medium> Store<M> {
         let spare = self.spare_area();
         let reserved = reserve(&mut self.media.areas[spare], bytes);
         // The reserved room must remain even if the unfinished snapshot is abandoned.
-        if let Some(unfinished) = &mut self.unfinished {
+        if let Some(unfinished) = &mut self.unfinished_snapshot {
             unfinished.area_bytes = self.media.areas[spare].size();
         }
         self.poison_on_io(reserved)
@@ -205,7 +215,7 @@ impl<M: Medium> Store<M> {
 
     /// The snapshot in progress, and the size of its data so far.
     pub fn unfinished_snapshot(&self) -> Option<(SnapshotMeta, u64)> {
-        self.unfinished.as_ref().map(|unfinished| (unfinished.meta, unfinished.bytes))
+        self.unfinished_snapshot.as_ref().map(|unfinished| (unfinished.meta, unfinished.bytes))
     }
 
     /// Finishes the snapshot in progress and makes it the newest one. It is durable on return, along with all pending
@@ -250,7 +260,7 @@ impl<M: Medium> Store<M> {
         } else {
             self.check()?
         }
-        let unfinished = self.unfinished.take().ok_or(Error::NoSnapshot)?;
+        let unfinished = self.unfinished_snapshot.take().ok_or(Error::NoSnapshot)?;
         let meta = unfinished.meta;
         let keeps_log = keep_suffix && meta.op <= self.last_op();
 
@@ -273,15 +283,15 @@ impl<M: Medium> Store<M> {
 
         // When the store is opened, log replay can start at `starts`, because the snapshot covers all earlier ops.
         self.record.snapshots[spare] = Some(stored);
-        self.record.starts[spare] = self.log.start_after(meta.op);
+        self.record.replay_starts[spare] = self.log.start_after(meta.op);
         if !keeps_log {
             self.log.drop_all(meta.view, meta.op);
-            self.record.starts[spare] = self.log.head();
+            self.record.replay_starts[spare] = self.log.head();
             self.damage = None;
         }
         // `lost` is the range of ops before the head that no snapshot covers, or zeros if there are none. The new
         // snapshot covers all of them.
-        self.record.lost = (0, 0);
+        self.record.lost_ops = (0, 0);
         // Both arms set `control_pending`, without which the flush would not write the changed record.
         match control {
             Some(blob) => self.replace_blob(blob),
@@ -294,7 +304,7 @@ impl<M: Medium> Store<M> {
     /// discards the snapshot and frees the space that it added to the area.
     fn abort_snapshot_if_disk_full<T>(&mut self, area_bytes: u64, written: Result<T, Error>) -> Result<T, Error> {
         if let Err(Error::NoSpace { .. }) = &written {
-            self.unfinished = None;
+            self.unfinished_snapshot = None;
             let spare = self.spare_area();
             let area = &mut self.media.areas[spare];
             if area.size() > area_bytes
@@ -308,7 +318,7 @@ impl<M: Medium> Store<M> {
 
     /// Index of the area for the next snapshot.
     fn spare_area(&self) -> usize {
-        self.newest().map_or(0, |area| 1 - area)
+        self.newest_area().map_or(0, |area| 1 - area)
     }
 
     /// The newest snapshot. `None` if it is damaged or no snapshot exists.
@@ -316,7 +326,7 @@ impl<M: Medium> Store<M> {
     /// # Errors
     /// Fails if the medium fails.
     pub fn read_snapshot(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, Error> {
-        let Some(area) = self.newest() else { return Ok(None) };
+        let Some(area) = self.newest_area() else { return Ok(None) };
         let Some(stored) = self.record.snapshots[area] else { return Ok(None) };
         let data = read(&self.media.areas[area], self.superblock.salt, &stored)?;
         Ok(data.map(|data| (stored.meta, data)))
@@ -333,11 +343,11 @@ fn reserve(area: &mut impl Medium, bytes: u64) -> Result<(), Error> {
     if area.size() >= end {
         return Ok(());
     }
-    area.resize(end).map_err(|source| failed(bytes, source))
+    area.resize(end).map_err(|source| snapshot_error(bytes, source))
 }
 
 /// Converts an I/O error from the medium into a snapshot error.
-fn failed(bytes: u64, source: io::Error) -> Error {
+fn snapshot_error(bytes: u64, source: io::Error) -> Error {
     if is_full(&source) { Error::NoSpace { bytes } } else { Error::Io { doing: "writing the snapshot", source } }
 }
 
@@ -357,7 +367,7 @@ fn manifest(area: &impl Medium, salt: u64, stored: &StoredSnapshot) -> Result<Op
         return Ok(None);
     }
     let sum = checksum(salt, &manifest[8..]);
-    let is_whole = u32_at(&manifest, 0) == MAGIC && sum == u32_at(&manifest, 4) && sum == stored.manifest_sum;
+    let is_whole = u32_at(&manifest, 0) == MAGIC && sum == u32_at(&manifest, 4) && sum == stored.manifest_checksum;
     Ok(is_whole.then_some(manifest))
 }
 

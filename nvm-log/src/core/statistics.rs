@@ -41,7 +41,7 @@ impl Statistics {
 
     /// Counts a flush, with its duration if it was timed.
     #[inline]
-    pub(crate) fn flushed(&mut self, elapsed_ns: Option<u64>) {
+    pub(crate) fn record_flush(&mut self, elapsed_ns: Option<u64>) {
         self.flushes += 1;
         if let Some(elapsed_ns) = elapsed_ns {
             self.timed_flushes += 1;

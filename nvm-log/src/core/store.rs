@@ -42,10 +42,10 @@ pub struct Store<M: Medium = Native> {
     /// Number of flushes since the last flush proof.
     pub(crate) flushes_since_proof: u64,
     /// Position beyond which no frame may be written until another flush proof is durable.
-    pub(crate) reach: u64,
+    pub(crate) write_limit: u64,
     pub(crate) log: LogBuffer,
     /// A snapshot that is being written to the spare area.
-    pub(crate) unfinished: Option<UnfinishedSnapshot>,
+    pub(crate) unfinished_snapshot: Option<UnfinishedSnapshot>,
     pub(crate) damage: Option<Damage>,
     pub(crate) scrub_cursor: Cursor,
     /// Only [`Store::open`] sets this.
@@ -91,9 +91,9 @@ impl<M: Medium> Store<M> {
             control_pending: false,
             proof: FlushProof::default(),
             flushes_since_proof: 0,
-            reach: u64::MAX,
+            write_limit: u64::MAX,
             log,
-            unfinished: None,
+            unfinished_snapshot: None,
             damage: None,
             scrub_cursor: Cursor::NewRound,
             scrub_files: None,
@@ -112,7 +112,7 @@ impl<M: Medium> Store<M> {
     pub fn append(&mut self, frame: &Frame) -> Result<(), Error> {
         self.check_undamaged()?;
         let bytes = self.log.check(frame)?;
-        self.ensure_reach(bytes)?;
+        self.ensure_write_limit(bytes)?;
         let result = self.log.append(&mut self.media.store, frame);
         self.counters.appends += 1;
         self.counters.appended_bytes += bytes;
@@ -121,19 +121,19 @@ impl<M: Medium> Store<M> {
 
     /// Ensures that this many bytes can be written at the tail within the durable reach.
     #[inline]
-    pub(crate) fn ensure_reach(&mut self, bytes: u64) -> Result<(), Error> {
+    pub(crate) fn ensure_write_limit(&mut self, bytes: u64) -> Result<(), Error> {
         let end = self.log.tail() + bytes;
-        if end <= self.reach { Ok(()) } else { self.extend_reach(end) }
+        if end <= self.write_limit { Ok(()) } else { self.extend_write_limit(end) }
     }
 
     #[cold]
-    fn extend_reach(&mut self, end: u64) -> Result<(), Error> {
+    fn extend_write_limit(&mut self, end: u64) -> Result<(), Error> {
         let mut stored = self.store_proof(end);
         if stored.is_ok() {
             stored = self.media.store.flush().map_err(Error::io("flushing the flush mark"));
         }
         self.poison_on_io(stored)?;
-        self.reach = self.proof.reach;
+        self.write_limit = self.proof.write_limit;
         Ok(())
     }
 
@@ -152,7 +152,7 @@ impl<M: Medium> Store<M> {
         if op == high {
             return Ok(());
         }
-        self.ensure_reach(LINE)?;
+        self.ensure_write_limit(LINE)?;
         let result = self.log.truncate_after(&mut self.media.store, op);
         self.poison_on_io(result)
     }
@@ -213,7 +213,7 @@ impl<M: Medium> Store<M> {
         let started_ns = is_timed.then(|| self.media.store.clock_ns());
         let result = self.flush_in_order();
         let elapsed_ns = started_ns.map(|started_ns| self.media.store.clock_ns().saturating_sub(started_ns));
-        self.counters.flushed(elapsed_ns);
+        self.counters.record_flush(elapsed_ns);
         self.poison_on_io(result)
     }
 
@@ -230,7 +230,7 @@ impl<M: Medium> Store<M> {
         }
 
         // The flush has made the previous proof durable.
-        self.reach = self.proof.reach_or_all();
+        self.write_limit = self.proof.write_limit_or_max();
         self.flushes_since_proof += 1;
         // A new control record always gets a proof, so that its loss is detected when the store is opened.
         if has_new_control || self.is_proof_due() {
@@ -259,7 +259,7 @@ impl<M: Medium> Store<M> {
     pub(crate) fn store_control(&mut self) -> Result<(), Error> {
         self.record.sequence += 1;
         self.record.head = self.log.head();
-        self.record.durable_position = self.log.durable();
+        self.record.durable_position = self.log.durable_position();
         self.record.durable_op = self.durable_op();
         self.record.write(
             &mut self.media.store,
@@ -280,15 +280,15 @@ impl<M: Medium> Store<M> {
         self.proof = FlushProof {
             sequence: self.proof.sequence.wrapping_add(1),
             opening: self.record.opening,
-            durable_position: self.log.durable(),
+            durable_position: self.log.durable_position(),
             durable_op: self.durable_op(),
             control_sequence: self.record.sequence,
-            reach: position + (self.log_bytes() / REACH_DIVISOR).min(REACH_MAX_BYTES),
+            write_limit: position + (self.log_bytes() / REACH_DIVISOR).min(REACH_MAX_BYTES),
         };
         self.proof.write(&mut self.media.store, self.superblock.geometry.layout, self.superblock.salt)?;
         if self.record.flushes_proofs {
             self.media.store.flush().map_err(Error::io("flushing the flush mark"))?;
-            self.reach = self.proof.reach;
+            self.write_limit = self.proof.write_limit;
         }
         Ok(())
     }
@@ -334,7 +334,7 @@ impl<M: Medium> Store<M> {
         self.poisoned = true;
     }
 
-    pub(crate) fn newest(&self) -> Option<usize> {
+    pub(crate) fn newest_area(&self) -> Option<usize> {
         self.record.newest_snapshot()
     }
 
@@ -360,7 +360,7 @@ impl<M: Medium> Store<M> {
 
     /// Position of the newest snapshot in the history.
     pub fn snapshot(&self) -> Option<SnapshotMeta> {
-        self.newest().and_then(|area| self.record.snapshots[area]).map(|stored| stored.meta)
+        self.newest_area().and_then(|area| self.record.snapshots[area]).map(|stored| stored.meta)
     }
 
     /// The control blob, durable or not.

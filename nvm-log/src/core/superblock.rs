@@ -80,7 +80,7 @@ impl Superblock {
     /// most specific cause: an unknown format version, then an unreadable page, then damage.
     pub(crate) fn read(medium: &mut impl Medium) -> Result<Superblock, Error> {
         if medium.size() < NARROW.end {
-            return Err(damaged("the file is too short"));
+            return Err(damaged_error("the file is too short"));
         }
 
         let mut read_error = None;
@@ -104,12 +104,12 @@ impl Superblock {
 
             let Some(superblock) = copies[0].or(copies[1]) else { continue };
             if medium.size() < superblock.geometry.medium_bytes() {
-                return Err(damaged("the file is shorter than its superblock says"));
+                return Err(damaged_error("the file is shorter than its superblock says"));
             }
             superblock.replace_damaged_copies(medium, &copies)?;
             return Ok(superblock);
         }
-        Err(version_error.or(read_error).unwrap_or(damaged("no copy is intact")))
+        Err(version_error.or(read_error).unwrap_or(damaged_error("no copy is intact")))
     }
 
     /// Writes this superblock over each copy that could not be decoded.
@@ -144,7 +144,7 @@ fn unknown_version(page: &[u8; BYTES]) -> Option<u32> {
     if &page[..8] == MAGIC && !is_known { Some(version) } else { None }
 }
 
-fn damaged(detail: &'static str) -> Error {
+fn damaged_error(detail: &'static str) -> Error {
     Error::Damaged { part: Part::Superblock, detail }
 }
 

@@ -126,7 +126,7 @@ impl Store<Native> {
     /// Fails if `to` contains a store or parts of one ([`Error::Exists`]), or if a file cannot be moved.
     pub fn relocate(from: &Path, to: &Path) -> Result<(), Error> {
         let moving = Error::io("moving the store");
-        refuse_if_occupied(to)?;
+        reject_if_occupied(to)?;
         create_directory(to, flush_directory)?;
         let target = fs::metadata(to).map_err(&moving)?;
         for name in [AREAS[0], AREAS[1], STORE] {
@@ -175,7 +175,7 @@ fn create_directory(dir: &Path, mut flush: impl FnMut(&Path) -> Result<(), Error
 /// Creates the files for a new store of this size, locked and filled with zeros.
 fn create(dir: &Path, options: &Options, size: u64) -> Result<Media<Native>, Error> {
     let preparing = Error::io("preparing the store");
-    refuse_if_occupied(dir)?;
+    reject_if_occupied(dir)?;
     create_directory(dir, flush_directory)?;
 
     // Another process may be formatting this file, so it must not be truncated before it is locked.
@@ -184,7 +184,7 @@ fn create(dir: &Path, options: &Options, size: u64) -> Result<Media<Native>, Err
         OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path).map_err(&preparing)?;
     lock(dir, &file)?;
     // The previous lock holder may have finished formatting, in which case `file` is now its store.
-    refuse_if_occupied(dir)?;
+    reject_if_occupied(dir)?;
     if !is_at_path(&file, &path) {
         return Err(Error::Exists { dir: dir.to_owned() });
     }
@@ -216,7 +216,7 @@ fn clean_up_if_disk_full(dir: &Path, unfinished: &Path, bytes: u64, source: io::
     Error::Io { doing: "preparing the store", source }
 }
 
-fn refuse_if_occupied(dir: &Path) -> Result<(), Error> {
+fn reject_if_occupied(dir: &Path) -> Result<(), Error> {
     let filled = |name: &str| fs::metadata(dir.join(name)).is_ok_and(|found| found.len() > 0);
     let occupied = dir.join(STORE).exists() || AREAS.into_iter().any(filled);
     if occupied { Err(Error::Exists { dir: dir.to_owned() }) } else { Ok(()) }
@@ -258,7 +258,7 @@ fn open(dir: &Path, options: &Options) -> Result<Media<Native>, Error> {
     let plain = file.try_clone().and_then(FileMedium::new);
     let stored = Superblock::read(&mut plain.map_err(Error::io("opening the data directory"))?)?.backend;
     if stored != options.backend {
-        return Err(Error::OtherBackend { stored, asked: options.backend });
+        return Err(Error::OtherBackend { stored, requested: options.backend });
     }
     let media = media(dir, file, options)?;
     // The process that renamed the store may have died before its flush, and a snapshot file may be new.

@@ -24,14 +24,14 @@ pub type Images = [Vec<u8>; 3];
 
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    Store { which: usize, offset: usize, bytes: Vec<u8> },
-    Resize { which: usize, size: usize },
-    Flush { which: usize },
+    Store { medium_index: usize, offset: usize, bytes: Vec<u8> },
+    Resize { medium_index: usize, size: usize },
+    Flush { medium_index: usize },
 }
 
 #[derive(Clone, Debug)]
 struct Journal {
-    unit: usize,
+    unit_bytes: usize,
     base: Images,
     visible: Images,
     /// Events since `base`.
@@ -65,7 +65,7 @@ pub struct SimDisk {
 #[derive(Debug)]
 pub struct Sim {
     journal: Arc<Mutex<Journal>>,
-    which: usize,
+    medium_index: usize,
 }
 
 /// A moment at which the machine can lose power.
@@ -84,7 +84,7 @@ impl SimDisk {
     /// or 512. A unit of more than 4 KiB is also the size of a page.
     pub fn new(unit_bytes: usize, images: Images) -> SimDisk {
         let journal = Journal {
-            unit: unit_bytes.max(1),
+            unit_bytes: unit_bytes.max(1),
             base: images.clone(),
             visible: images,
             events: Vec::new(),
@@ -100,7 +100,7 @@ impl SimDisk {
     }
 
     /// Empty media that only keep unflushed data, so they can only crash at the current moment.
-    pub fn forgetful(unit_bytes: usize) -> SimDisk {
+    pub fn without_history(unit_bytes: usize) -> SimDisk {
         let disk = SimDisk::new(unit_bytes, Images::default());
         lock(&disk.journal).keeps_history = false;
         disk
@@ -115,7 +115,7 @@ impl SimDisk {
     /// Handles to the media. Taking them again simulates a crash of the process alone: all writes
     /// remain visible.
     pub fn media(&self) -> Media<Sim> {
-        let medium = |which| Sim { journal: Arc::clone(&self.journal), which };
+        let medium = |which| Sim { journal: Arc::clone(&self.journal), medium_index: which };
         Media { store: medium(0), areas: [medium(1), medium(2)] }
     }
 
@@ -213,7 +213,9 @@ impl SimDisk {
     pub fn unflushed_pieces(&self) -> usize {
         let journal = lock(&self.journal);
         let cut = |event: &Event| match event {
-            Event::Store { offset, bytes, .. } => (offset + bytes.len()).div_ceil(journal.unit) - offset / journal.unit,
+            Event::Store { offset, bytes, .. } => {
+                (offset + bytes.len()).div_ceil(journal.unit_bytes) - offset / journal.unit_bytes
+            }
             Event::Resize { .. } => 1,
             Event::Flush { .. } => 0,
         };
@@ -226,11 +228,11 @@ impl SimDisk {
         let mut point = CrashPoint { durable: Images::default(), pieces: Vec::new() };
         for event in std::mem::take(&mut journal.events) {
             match event {
-                Event::Store { which, offset, ref bytes } => {
+                Event::Store { medium_index: which, offset, ref bytes } => {
                     restore(&journal.base[which], &mut journal.visible[which], offset..offset + bytes.len());
-                    cut(&mut point.pieces, journal.unit, which, offset, bytes);
+                    split_into_pieces(&mut point.pieces, journal.unit_bytes, which, offset, bytes);
                 }
-                Event::Resize { which, .. } => {
+                Event::Resize { medium_index: which, .. } => {
                     let durable = &journal.base[which];
                     let visible = &mut journal.visible[which];
                     visible.truncate(durable.len());
@@ -252,9 +254,11 @@ impl SimDisk {
         let mut point = CrashPoint { durable: journal.base.clone(), pieces: Vec::new() };
         for event in &journal.events[..events.min(journal.events.len())] {
             match event {
-                Event::Flush { which } => point.flush(*which),
+                Event::Flush { medium_index: which } => point.flush(*which),
                 Event::Resize { .. } => point.pieces.push(event.clone()),
-                Event::Store { which, offset, bytes } => cut(&mut point.pieces, journal.unit, *which, *offset, bytes),
+                Event::Store { medium_index: which, offset, bytes } => {
+                    split_into_pieces(&mut point.pieces, journal.unit_bytes, *which, *offset, bytes)
+                }
             }
         }
         point
@@ -262,10 +266,16 @@ impl SimDisk {
 }
 
 /// Cuts a write into the pieces that a crash keeps or loses independently.
-pub(crate) fn cut(pieces: &mut Vec<Event>, unit: usize, which: usize, mut offset: usize, mut bytes: &[u8]) {
+pub(crate) fn split_into_pieces(
+    pieces: &mut Vec<Event>,
+    unit: usize,
+    which: usize,
+    mut offset: usize,
+    mut bytes: &[u8],
+) {
     while !bytes.is_empty() {
         let len = (unit - offset % unit).min(bytes.len());
-        pieces.push(Event::Store { which, offset, bytes: bytes[..len].to_vec() });
+        pieces.push(Event::Store { medium_index: which, offset, bytes: bytes[..len].to_vec() });
         offset += len;
         bytes = &bytes[len..];
     }
@@ -275,7 +285,9 @@ impl CrashPoint {
     fn flush(&mut self, flushed: usize) {
         for piece in std::mem::take(&mut self.pieces) {
             match &piece {
-                Event::Store { which, .. } | Event::Resize { which, .. } if *which != flushed => {
+                Event::Store { medium_index: which, .. } | Event::Resize { medium_index: which, .. }
+                    if *which != flushed =>
+                {
                     self.pieces.push(piece)
                 }
                 _ => apply(&mut self.durable, &piece),
@@ -308,14 +320,14 @@ fn restore(durable: &[u8], visible: &mut [u8], range: Range<usize>) {
 
 fn apply(images: &mut Images, event: &Event) {
     match event {
-        Event::Store { which, offset, bytes } => {
+        Event::Store { medium_index: which, offset, bytes } => {
             let image = &mut images[*which];
             if image.len() < offset + bytes.len() {
                 image.resize(offset + bytes.len(), 0);
             }
             image[*offset..offset + bytes.len()].copy_from_slice(bytes);
         }
-        Event::Resize { which, size } => images[*which].resize(*size, 0),
+        Event::Resize { medium_index: which, size } => images[*which].resize(*size, 0),
         Event::Flush { .. } => {}
     }
 }
@@ -336,7 +348,7 @@ impl Journal {
     fn record(&mut self, event: Event) {
         apply(&mut self.visible, &event);
         match event {
-            Event::Flush { which } if !self.keeps_history => self.apply_flushed_events(which),
+            Event::Flush { medium_index: which } if !self.keeps_history => self.apply_flushed_events(which),
             event => self.events.push(event),
         }
     }
@@ -346,7 +358,9 @@ impl Journal {
         let base = &mut self.base;
         let events = &mut self.events;
         events.retain(|event| match event {
-            Event::Store { which, .. } | Event::Resize { which, .. } if *which == flushed => {
+            Event::Store { medium_index: which, .. } | Event::Resize { medium_index: which, .. }
+                if *which == flushed =>
+            {
                 apply(base, event);
                 false
             }
@@ -357,13 +371,13 @@ impl Journal {
 
 impl Medium for Sim {
     fn size(&self) -> u64 {
-        lock(&self.journal).visible[self.which].len() as u64
+        lock(&self.journal).visible[self.medium_index].len() as u64
     }
 
     fn resize(&mut self, size: u64) -> io::Result<()> {
         let size = usize::try_from(size).map_err(|_| io::Error::from(io::ErrorKind::StorageFull))?;
         let mut journal = lock(&self.journal);
-        let is_growth = size > journal.visible[self.which].len();
+        let is_growth = size > journal.visible[self.medium_index].len();
         if journal.is_full && is_growth {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -372,35 +386,39 @@ impl Medium for Sim {
             Err(error) if error.kind() == io::ErrorKind::StorageFull && !is_growth => {}
             admitted => admitted?,
         }
-        journal.record(Event::Resize { which: self.which, size });
+        journal.record(Event::Resize { medium_index: self.medium_index, size });
         Ok(())
     }
 
     fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let journal = lock(&self.journal);
-        let image = &journal.visible[self.which];
+        let image = &journal.visible[self.medium_index];
         let start = usize::try_from(offset).ok();
         let range = start.and_then(|start| Some(start..start.checked_add(into.len())?));
         let range = range.ok_or(io::ErrorKind::UnexpectedEof)?;
         let found = image.get(range.clone()).ok_or(io::ErrorKind::UnexpectedEof)?;
-        journal.bad_pages.check_read(self.which, &range)?;
+        journal.bad_pages.check_read(self.medium_index, &range)?;
         into.copy_from_slice(found);
         Ok(())
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut journal = lock(&self.journal);
-        let size = journal.visible[self.which].len() as u64;
+        let size = journal.visible[self.medium_index].len() as u64;
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > size) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        journal.bad_pages.write(self.which, &(offset as usize..offset as usize + bytes.len()))?;
+        journal.bad_pages.write(self.medium_index, &(offset as usize..offset as usize + bytes.len()))?;
         let admitted = journal.count_or_fail();
         let kept = match &mut journal.failure {
             Some(failure) if admitted.is_err() => std::mem::take(&mut failure.kept_bytes).min(bytes.len()),
             _ => bytes.len(),
         };
-        journal.record(Event::Store { which: self.which, offset: offset as usize, bytes: bytes[..kept].to_vec() });
+        journal.record(Event::Store {
+            medium_index: self.medium_index,
+            offset: offset as usize,
+            bytes: bytes[..kept].to_vec(),
+        });
         admitted
     }
 
@@ -412,7 +430,7 @@ impl Medium for Sim {
             None => {}
         }
         journal.count_or_fail()?;
-        journal.record(Event::Flush { which: self.which });
+        journal.record(Event::Flush { medium_index: self.medium_index });
         Ok(())
     }
 

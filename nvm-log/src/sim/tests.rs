@@ -25,7 +25,7 @@ fn a_disk_without_history_loses_power_like_one_with_it() {
     run_workload(&whole);
     let point = whole.crash_at(whole.events());
     for choice in 0..1 << point.pieces() {
-        let disk = SimDisk::forgetful(8);
+        let disk = SimDisk::without_history(8);
         run_workload(&disk);
         assert_eq!((disk.unflushed_pieces(), disk.visible()), (point.pieces(), whole.visible()));
         disk.lose_power(|piece| choice >> piece & 1 == 1);
@@ -36,7 +36,7 @@ fn a_disk_without_history_loses_power_like_one_with_it() {
 
 #[test]
 fn operations_fail_after_the_given_number_until_failures_are_cleared() {
-    let disk = SimDisk::forgetful(8);
+    let disk = SimDisk::without_history(8);
     let mut store = disk.media().store;
     store.resize(8).expect("room");
     disk.fail_after(1, io::ErrorKind::StorageFull, 2);
@@ -51,7 +51,7 @@ fn operations_fail_after_the_given_number_until_failures_are_cleared() {
 
 #[test]
 fn on_a_full_disk_no_medium_grows_but_data_can_be_overwritten() {
-    let disk = SimDisk::forgetful(8);
+    let disk = SimDisk::without_history(8);
     let mut store = disk.media().store;
     store.resize(8).expect("room");
     disk.set_full(true);
@@ -63,7 +63,7 @@ fn on_a_full_disk_no_medium_grows_but_data_can_be_overwritten() {
 
 #[test]
 fn an_unreadable_page_fails_until_it_is_overwritten_as_a_whole() {
-    let disk = SimDisk::forgetful(8);
+    let disk = SimDisk::without_history(8);
     let mut store = disk.media().store;
     store.resize(3 * 4096).expect("room");
     disk.make_unreadable(0, 4100..4101);

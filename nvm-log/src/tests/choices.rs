@@ -101,8 +101,8 @@ fn systematic<E>(count: usize, visit: &mut impl FnMut(&[bool]) -> Result<(), E>)
 /// Groups the pieces by line.
 fn lines(pieces: &[Event]) -> Vec<std::ops::Range<usize>> {
     let line_of = |piece: &Event| match piece {
-        Event::Store { which, offset, .. } => (*which, offset / 64),
-        Event::Resize { which, .. } | Event::Flush { which } => (*which, usize::MAX),
+        Event::Store { medium_index: which, offset, .. } => (*which, offset / 64),
+        Event::Resize { medium_index: which, .. } | Event::Flush { medium_index: which } => (*which, usize::MAX),
     };
     let mut lines: Vec<std::ops::Range<usize>> = Vec::new();
     for (at, piece) in pieces.iter().enumerate() {

@@ -63,7 +63,7 @@ fn damage_each_byte(steps: &[Step], hits: impl Fn(usize) -> bool) -> Result<u64,
     for (which, image) in whole.iter().enumerate() {
         for at in (0..image.len()).filter(|&at| image[at] != 0 && hits(at)) {
             let bytes = vec![image[at] ^ (1 << (at % 8))];
-            let judged = oracle.judge(|media| media.apply(&Event::Store { which, offset: at, bytes }));
+            let judged = oracle.judge(|media| media.apply(&Event::Store { medium_index: which, offset: at, bytes }));
             verdicts.count(judged.map_err(|why| format!("medium {which} byte {at:#x}: {why}"))?);
         }
     }
@@ -97,7 +97,7 @@ fn a_frame_header_is_not_accepted_as_a_flush_proof() {
     let header = oracle.media.images()[0][0x1_8000..0x1_8000 + 64].to_vec();
     for offset in [0x2000, 0x3000] {
         let bytes = header.clone();
-        let judged = oracle.judge(|media| media.apply(&Event::Store { which: 0, offset, bytes }));
+        let judged = oracle.judge(|media| media.apply(&Event::Store { medium_index: 0, offset, bytes }));
         assert_eq!(judged, Ok(Verdict::Exact));
     }
 }

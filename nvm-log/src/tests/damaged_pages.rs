@@ -41,7 +41,7 @@ fn places(images: &Images, page_bytes: usize) -> Vec<Place> {
 /// Writes the bytes to a page, up to its size.
 fn put(media: &UndoMedia, (which, page): Place, bytes: &[u8], size: usize) {
     let bytes = bytes[..size.min(bytes.len())].to_vec();
-    media.apply(&Event::Store { which, offset: page * media.page_bytes(), bytes });
+    media.apply(&Event::Store { medium_index: which, offset: page * media.page_bytes(), bytes });
 }
 
 /// Overwrites each page in turn, in three ways.
@@ -100,7 +100,7 @@ fn every_older_page(oracle: &Oracle) -> Result<Verdicts, String> {
     let past = UndoMedia::new(base.clone());
     let mut seen: Vec<(Place, Vec<u8>)> = Vec::new();
     for (at, event) in events.iter().enumerate() {
-        let Event::Store { which, offset, bytes } = event else {
+        let Event::Store { medium_index: which, offset, bytes } = event else {
             past.apply(event);
             continue;
         };
@@ -136,7 +136,7 @@ fn every_lost_write(oracle: &Oracle) -> Result<Verdicts, String> {
         }
         let judged = oracle.judge(|media| {
             for (which, bytes) in others.images().into_iter().enumerate() {
-                media.apply(&Event::Store { which, offset: 0, bytes });
+                media.apply(&Event::Store { medium_index: which, offset: 0, bytes });
             }
         });
         verdicts.count(judged.map_err(|why| format!("without event {lost}: {why}"))?);

@@ -48,7 +48,7 @@ fn superblock(random: &mut Random) -> bool {
         put(&mut bytes, 72, &place.log_bytes.to_le_bytes());
         bytes[80] = 1 + random.index(2) as u8;
     }
-    Part::Superblock.sum(SALT, &mut bytes);
+    Part::Superblock.update_checksum(SALT, &mut bytes);
     let mut medium = store_with(NARROW.superblocks[random.index(2)], &bytes).media().store;
     let Ok(found) = Superblock::read(&mut medium) else { return false };
     found.write(&mut medium).expect("the medium is sound");
@@ -69,7 +69,7 @@ fn control(random: &mut Random) -> bool {
         bytes[at] &= 0xc0;
         bytes[at + 7] = 0;
     }
-    Part::Control.sum(SALT, &mut bytes);
+    Part::Control.update_checksum(SALT, &mut bytes);
     let mut medium = store_with(NARROW.controls.concat()[random.index(4)], &bytes).media().store;
     let Ok(found) = Record::read(&medium, NARROW, SALT) else { return false };
     found.write(&mut medium, NARROW, SALT, &mut Vec::new()).expect("the medium is sound");
@@ -81,12 +81,12 @@ fn flush_proof(random: &mut Random) -> bool {
     let mut bytes = sparse_bytes(64, random);
     put(&mut bytes, 48, b"WITNESS\n");
     let is_spoilt = random.one_in(10);
-    Part::FlushProof.sum(SALT, &mut bytes);
+    Part::FlushProof.update_checksum(SALT, &mut bytes);
     bytes[5] ^= u8::from(is_spoilt);
     let mut medium = store_with(NARROW.flush_proofs[random.index(2)], &bytes).media().store;
     let lines = FlushProofs::read(&medium, NARROW, SALT).expect("the medium is sound");
     let Some(found) = lines.newest() else { return false };
-    assert!(!is_spoilt && lines.reach() == u64::MAX, "one line alone tells nothing of the reach: {found:?}");
+    assert!(!is_spoilt && lines.write_limit() == u64::MAX, "one line alone tells nothing of the reach: {found:?}");
     found.write(&mut medium, NARROW, SALT).expect("the medium is sound");
     assert_eq!(FlushProofs::read(&medium, NARROW, SALT).expect("the medium is sound").newest(), Some(found));
     true
@@ -97,7 +97,7 @@ fn frame(random: &mut Random) -> bool {
     bytes[12] = 1 + random.index(3) as u8;
     put(&mut bytes, 24, &(LINE * (random.number() % 1000)).to_le_bytes());
     put(&mut bytes, 8, &(random.number() as u32 % 5000).to_le_bytes());
-    Part::Frame.sum(SALT, &mut bytes);
+    Part::Frame.update_checksum(SALT, &mut bytes);
     let Some(found) = Header::decode(SALT, geometry(), &bytes) else { return false };
     let fits = found.length() <= geometry().bytes_to_end(found.position);
     assert!(fits && found.last_op() < u64::MAX && (found.class == Class::Padding || found.first_op > 0), "{found:?}");
@@ -112,7 +112,7 @@ fn area(random: &mut Random) -> bool {
     let [area, _] = area.media().areas;
     let meta = SnapshotMeta { view: random.number(), op: random.number(), tag: random.number() };
     let bytes = replacement(random, size as u64);
-    let stored = StoredSnapshot { generation: random.number(), meta, bytes, manifest_sum: random.number() as u32 };
+    let stored = StoredSnapshot { generation: random.number(), meta, bytes, manifest_checksum: random.number() as u32 };
     assert_eq!(StoredSnapshot::decode(&StoredSnapshot::encode(Some(&stored))), Some(stored));
     let read = snapshot::read(&area, SALT, &stored).expect("the medium is sound");
     let (_, is_whole) = snapshot::check(&area, SALT, &stored, 0, &mut Vec::new()).expect("the medium is sound");

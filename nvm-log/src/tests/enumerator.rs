@@ -10,7 +10,7 @@ use super::model::{Model, Progress};
 use super::run::{Run, Step, Tearing, text};
 use super::undo_media::UndoMedia;
 use super::{options, skipped};
-use crate::sim::{Event, Images, cut};
+use crate::sim::{Event, Images, split_into_pieces};
 use crate::{Store, StoreContents};
 
 /// Scope of a search.
@@ -48,10 +48,14 @@ pub(super) fn walk(
     visit(0, &pieces)?;
     for (index, event) in events.iter().enumerate() {
         match event {
-            Event::Store { which, offset, bytes } => cut(&mut pieces, unit_bytes, *which, *offset, bytes),
+            Event::Store { medium_index: which, offset, bytes } => {
+                split_into_pieces(&mut pieces, unit_bytes, *which, *offset, bytes)
+            }
             Event::Resize { .. } => pieces.push(event.clone()),
-            Event::Flush { which: flushed } => pieces.retain(|piece| match piece {
-                Event::Store { which, .. } | Event::Resize { which, .. } if which == flushed => {
+            Event::Flush { medium_index: flushed } => pieces.retain(|piece| match piece {
+                Event::Store { medium_index: which, .. } | Event::Resize { medium_index: which, .. }
+                    if which == flushed =>
+                {
                     media.apply(piece);
                     false
                 }
@@ -85,11 +89,11 @@ pub(super) fn crash_without_flushes(search: Search, steps: &[Step], media: &[usi
     run.steps(steps).expect("the workload runs without the bug");
     let (base, mut events) = run.disk.history();
     for event in &mut events {
-        if let Event::Flush { which } = *event
+        if let Event::Flush { medium_index: which } = *event
             && media.contains(&which)
         {
             // The model refers to events by their position, so an empty write takes the place of the flush.
-            *event = Event::Store { which, offset: 0, bytes: Vec::new() };
+            *event = Event::Store { medium_index: which, offset: 0, bytes: Vec::new() };
         }
     }
     crash_at_each_event(search, &run, base, &events, &[])
@@ -211,7 +215,7 @@ fn run_second_workload(search: Search, mut next: Run, then: &[Step], count: &mut
     walk(&media, search.tearing.unit_bytes(), &events, |at, pieces| {
         // A crash while opening may complete a partly written record. That is allowed, because no contents have been
         // reported yet.
-        if at < next.opened {
+        if at < next.events_at_open {
             return Ok(());
         }
         for pattern in [|_: usize| true, |_| false, |piece| piece % 2 == 0, |piece| piece % 2 == 1] {

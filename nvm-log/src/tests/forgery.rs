@@ -44,7 +44,7 @@ impl Part {
     }
 
     /// Computes the checksum of the part at the beginning of these bytes.
-    pub(super) fn sum(self, salt: u64, bytes: &mut [u8]) {
+    pub(super) fn update_checksum(self, salt: u64, bytes: &mut [u8]) {
         let (at, sum) = match self {
             Part::Superblock => {
                 put(bytes, 12, &[0; 4]);
@@ -75,7 +75,7 @@ impl Part {
     pub(super) fn put_everywhere(self, store: &mut [u8], salt: u64, geometry: Geometry, at: usize, number: u64) {
         for place in self.offsets(store, salt, geometry) {
             put(store, place + at, &number.to_le_bytes());
-            self.sum(salt, &mut store[place..]);
+            self.update_checksum(salt, &mut store[place..]);
         }
     }
 
@@ -92,14 +92,14 @@ impl Part {
         for place in places.into_iter().filter(|place| alike || *place == chosen) {
             let width = if wide { 8 } else { 4 };
             put(store, place + at, &number.to_le_bytes()[..width]);
-            self.sum(salt, &mut store[place..]);
+            self.update_checksum(salt, &mut store[place..]);
         }
     }
 }
 
 /// Returns a medium, an offset and at most `max_bytes` damaged bytes for that place. They are
 /// random, zeros, copied from elsewhere in the store, or have flipped bits.
-pub(super) fn spoil(images: &Images, max_bytes: usize, random: &mut Random) -> (usize, usize, Vec<u8>) {
+pub(super) fn random_damage(images: &Images, max_bytes: usize, random: &mut Random) -> (usize, usize, Vec<u8>) {
     let which = if random.one_in(4) { 1 + random.index(2) } else { 0 };
     let size = images[which].len();
     let unit = [1, 8, 64, 512, 4096][random.index(5)];

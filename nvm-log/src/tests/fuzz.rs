@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use test_size::Random;
 
-use super::forgery::{Part, replacement, spoil};
+use super::forgery::{Part, random_damage, replacement};
 use super::options;
 use super::oracle::{Oracle, Verdicts};
 use super::run::Step::{self, *};
@@ -94,9 +94,10 @@ fn a_random_damaged_range_loses_no_op_without_a_report() {
     let verdicts = RefCell::new(Verdicts::default());
     let seeds = fuzz_until_deadline(|random| {
         let which_oracle = random.index(oracles.len());
-        let (which, offset, bytes) = spoil(&images[which_oracle], PAGE as usize, random);
+        let (which, offset, bytes) = random_damage(&images[which_oracle], PAGE as usize, random);
         let place = format!("{} bytes at {offset:#x} of medium {which}", bytes.len());
-        let judged = oracles[which_oracle].judge(|media| media.apply(&Event::Store { which, offset, bytes }));
+        let judged =
+            oracles[which_oracle].judge(|media| media.apply(&Event::Store { medium_index: which, offset, bytes }));
         verdicts.borrow_mut().count(judged.map_err(|why| format!("{place}: {why}"))?);
         Ok(())
     });
@@ -120,7 +121,7 @@ fn forged_bytes_never_cause_a_panic() {
             Part::ALL[random.index(4)].forge(&mut images[0], SALT, geometry, random);
         }
         for _ in 0..random.index(3) {
-            let (which, offset, bytes) = spoil(&images, 64, random);
+            let (which, offset, bytes) = random_damage(&images, 64, random);
             images[which][offset..offset + bytes.len()].copy_from_slice(&bytes);
         }
         if random.one_in(10) {

@@ -31,7 +31,7 @@ use crate::{Identity, Options};
 use choices::Choices;
 use enumerator::{Count, Search, crash_at_every_point, crash_without_flushes};
 use run::{Step, Tearing};
-use workloads::again;
+use workloads::repeated_frames;
 
 const LOG_BYTES: u64 = 16 << 10;
 /// Minimum number of crash images that the long run opens in its search for unknown bugs. `NVM_LOG_CRASH_IMAGES`
@@ -54,16 +54,20 @@ fn small_search(tearing: Tearing) -> Search {
 fn crashes_repairs_and_flipped_bits_lose_nothing_without_a_report() -> Result<(), String> {
     let lines = small_search(Tearing::Lines);
     let sectors = small_search(Tearing::Sectors(512));
-    crash_at_every_point(lines, &workloads::equal_frames(), &again())?;
+    crash_at_every_point(lines, &workloads::equal_frames(), &repeated_frames())?;
     crash_at_every_point(sectors, &workloads::full_log(), &[])?;
-    crash_at_every_point(lines, &workloads::batches_and_control(), &again())?;
-    crash_at_every_point(lines, &workloads::truncations(), &again())?;
-    crash_at_every_point(sectors, &workloads::snapshots(), &again())?;
-    crash_at_every_point(lines, &workloads::snapshots_in_parts(), &again())?;
-    crash_at_every_point(small_search(Tearing::Sectors(4096)), &workloads::parts_across_checksums(), &again())?;
-    crash_at_every_point(lines, &workloads::process_crashes(), &again())?;
+    crash_at_every_point(lines, &workloads::batches_and_control(), &repeated_frames())?;
+    crash_at_every_point(lines, &workloads::truncations(), &repeated_frames())?;
+    crash_at_every_point(sectors, &workloads::snapshots(), &repeated_frames())?;
+    crash_at_every_point(lines, &workloads::snapshots_in_parts(), &repeated_frames())?;
+    crash_at_every_point(
+        small_search(Tearing::Sectors(4096)),
+        &workloads::parts_across_checksums(),
+        &repeated_frames(),
+    )?;
+    crash_at_every_point(lines, &workloads::process_crashes(), &repeated_frames())?;
     enumerator::unflushed_then_reopened(lines)?;
-    crash_at_every_point(small_search(Tearing::Words), &workloads::everything_together(), &again())?;
+    crash_at_every_point(small_search(Tearing::Words), &workloads::everything_together(), &repeated_frames())?;
     crash_at_every_point(sectors, &workloads::wraparounds(), &[])?;
     repairs::crash_in_every_repair(Tearing::Lines)?;
     repairs::a_start_behind_a_bridge_is_not_used()?;
@@ -119,7 +123,7 @@ fn every_crash_leaves_a_valid_store() {
                     Choices::only_random(1500, round)
                 };
                 let search = Search { tearing, choices, deep_every: if round == 0 { 499 } else { 4999 } };
-                let then = if *has_second_life { again() } else { Vec::new() };
+                let then = if *has_second_life { repeated_frames() } else { Vec::new() };
                 total += crash_at_every_point(search, workload, &then).expect("a crash leaves a legal store");
                 if round > 0 && total.images >= wanted {
                     break;

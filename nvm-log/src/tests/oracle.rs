@@ -23,7 +23,7 @@ pub(super) enum Verdict {
     /// The contents are exact.
     Exact,
     /// The store fails to open, and reports that it is damaged.
-    Refused,
+    Rejected,
     /// Missing ops were reported, and were repaired from another member's log.
     Repaired,
 }
@@ -40,7 +40,7 @@ impl Verdicts {
     pub(super) fn count(&mut self, verdict: Verdict) {
         match verdict {
             Verdict::Exact => self.exact += 1,
-            Verdict::Refused => self.refused += 1,
+            Verdict::Rejected => self.refused += 1,
             Verdict::Repaired => self.repaired += 1,
         }
     }
@@ -99,8 +99,8 @@ impl Oracle {
     fn judge_opening(&self, skip_covered: bool) -> Result<Verdict, String> {
         let opened = Store::open_on(self.media.media(), &Options { skip_covered, ..options() });
         let (store, mut found) = match opened {
-            Err(Error::Damaged { .. } | Error::Version { .. }) => return Ok(Verdict::Refused),
-            Err(error) if error.is_unreadable() => return Ok(Verdict::Refused),
+            Err(Error::Damaged { .. } | Error::Version { .. }) => return Ok(Verdict::Rejected),
+            Err(error) if error.is_unreadable() => return Ok(Verdict::Rejected),
             opened => opened.map_err(text)?,
         };
         if self.hides_damage {
@@ -241,7 +241,7 @@ impl Oracle {
         let mut is_round = false;
         while !is_round {
             let scrubbed = store.scrub(u64::MAX).map_err(text)?;
-            is_round = scrubbed.is_round;
+            is_round = scrubbed.is_round_complete;
             if scrubbed.findings.iter().any(|finding| matches!(finding, Finding::Log { .. })) {
                 return Err(format!("scrubbed: {:?}", scrubbed.findings));
             }

@@ -33,7 +33,7 @@ proptest! {
             run.steps(&steps).map_err(TestCaseError::fail)?;
             // A crash while opening may complete a partly written record. That is allowed, because no contents have
             // been reported yet.
-            let events = run.opened + when.index(run.disk.events() + 1 - run.opened);
+            let events = run.events_at_open + when.index(run.disk.events() + 1 - run.events_at_open);
             let point = run.disk.crash_at(events);
             let mut state = seed;
             let image = point.image(|_| {

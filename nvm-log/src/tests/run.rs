@@ -61,7 +61,7 @@ pub(super) struct Run {
     pub(super) model: Model,
     pub(super) view: u64,
     /// Number of events until the store was open.
-    pub(super) opened: usize,
+    pub(super) events_at_open: usize,
     options: Options,
     /// A snapshot that is being written.
     parts: Option<(SnapshotMeta, Vec<u8>)>,
@@ -88,7 +88,7 @@ impl Run {
         let (store, _) = Store::open_on(disk.media(), options).map_err(|error| error.to_string())?;
         model.start();
         let opened = disk.events();
-        Ok(Run { disk, store, model, view, opened, options: options.clone(), parts: None })
+        Ok(Run { disk, store, model, view, events_at_open: opened, options: options.clone(), parts: None })
     }
 
     pub(super) fn steps(&mut self, steps: &[Step]) -> Result<(), String> {

@@ -38,7 +38,7 @@ fn round(store: &mut Store, budget_bytes: u64, meanwhile: impl Fn(&mut Store)) -
         meanwhile(store);
         let scrubbed = store.conclude_scrub(step.run()).expect("the medium is sound");
         findings.extend(scrubbed.findings);
-        if scrubbed.is_round {
+        if scrubbed.is_round_complete {
             return findings;
         }
     }

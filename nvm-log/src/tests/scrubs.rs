@@ -20,7 +20,7 @@ fn whole_round(store: &mut Store<Sim>) -> Vec<Finding> {
     loop {
         let mut scrubbed = store.scrub(200).expect("damage is no error");
         findings.append(&mut scrubbed.findings);
-        if scrubbed.is_round {
+        if scrubbed.is_round_complete {
             return findings;
         }
     }

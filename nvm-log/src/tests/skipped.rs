@@ -58,7 +58,7 @@ fn scrub_in_steps(store: &mut Store<Sim>) -> Vec<Finding> {
         let scrubbed = store.scrub(budget_bytes).expect("damage is no error");
         assert!(scrubbed.bytes <= budget_bytes, "{} bytes in one step", scrubbed.bytes);
         findings.extend(scrubbed.findings);
-        if scrubbed.is_round {
+        if scrubbed.is_round_complete {
             return findings;
         }
     }

@@ -32,7 +32,7 @@ pub(super) struct UndoMedia {
 #[derive(Debug)]
 pub(super) struct UndoMedium {
     state: Rc<RefCell<State>>,
-    which: usize,
+    medium_index: usize,
 }
 
 /// A point in time that the media can be rolled back to.
@@ -48,7 +48,7 @@ impl UndoMedia {
     }
 
     pub(super) fn media(&self) -> Media<UndoMedium> {
-        let medium = |which| UndoMedium { state: Rc::clone(&self.state), which };
+        let medium = |which| UndoMedium { state: Rc::clone(&self.state), medium_index: which };
         Media { store: medium(0), areas: [medium(1), medium(2)] }
     }
 
@@ -110,8 +110,8 @@ impl UndoMedia {
 impl State {
     fn apply(&mut self, event: &Event) {
         match event {
-            Event::Store { which, offset, bytes } => self.store(*which, *offset, bytes),
-            Event::Resize { which, size } => self.resize(*which, *size),
+            Event::Store { medium_index: which, offset, bytes } => self.store(*which, *offset, bytes),
+            Event::Resize { medium_index: which, size } => self.resize(*which, *size),
             Event::Flush { .. } => {}
         }
     }
@@ -141,14 +141,14 @@ impl State {
 
 impl Medium for UndoMedium {
     fn size(&self) -> u64 {
-        self.state.borrow().images[self.which].len() as u64
+        self.state.borrow().images[self.medium_index].len() as u64
     }
 
     fn resize(&mut self, size: u64) -> io::Result<()> {
         let state = &mut *self.state.borrow_mut();
-        state.resize(self.which, size as usize);
+        state.resize(self.medium_index, size as usize);
         if let Some(journal) = &mut state.journal {
-            journal.push(Event::Resize { which: self.which, size: size as usize });
+            journal.push(Event::Resize { medium_index: self.medium_index, size: size as usize });
         }
         Ok(())
     }
@@ -156,30 +156,37 @@ impl Medium for UndoMedium {
     fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let state = self.state.borrow();
         let range = offset as usize..offset as usize + into.len();
-        let found = state.images[self.which].get(range.clone()).ok_or(io::ErrorKind::UnexpectedEof)?;
-        state.bad_pages.check_read(self.which, &range)?;
+        let found = state.images[self.medium_index].get(range.clone()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        state.bad_pages.check_read(self.medium_index, &range)?;
         into.copy_from_slice(found);
         Ok(())
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let state = &mut *self.state.borrow_mut();
-        assert!(offset as usize + bytes.len() <= state.images[self.which].len(), "stores stay within the medium");
+        assert!(
+            offset as usize + bytes.len() <= state.images[self.medium_index].len(),
+            "stores stay within the medium"
+        );
         if !state.bad_pages.is_empty() {
             let before = state.bad_pages.clone();
-            state.bad_pages.write(self.which, &(offset as usize..offset as usize + bytes.len()))?;
+            state.bad_pages.write(self.medium_index, &(offset as usize..offset as usize + bytes.len()))?;
             state.bad_before.push((state.undo.len(), before));
         }
-        state.store(self.which, offset as usize, bytes);
+        state.store(self.medium_index, offset as usize, bytes);
         if let Some(journal) = &mut state.journal {
-            journal.push(Event::Store { which: self.which, offset: offset as usize, bytes: bytes.to_vec() });
+            journal.push(Event::Store {
+                medium_index: self.medium_index,
+                offset: offset as usize,
+                bytes: bytes.to_vec(),
+            });
         }
         Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         if let Some(journal) = &mut self.state.borrow_mut().journal {
-            journal.push(Event::Flush { which: self.which });
+            journal.push(Event::Flush { medium_index: self.medium_index });
         }
         Ok(())
     }

@@ -185,6 +185,6 @@ pub(super) fn equal_frames() -> Vec<Step> {
 
 /// Repeats earlier frames, so that dropped frames would fit the log if the opening number did not
 /// exclude them.
-pub(super) fn again() -> Vec<Step> {
+pub(super) fn repeated_frames() -> Vec<Step> {
     vec![Append(1, 64), Flush, Append(2, 40), Control, Flush]
 }

@@ -43,7 +43,7 @@ struct Packet {
 
 /// Counters that show that the runs are not trivial.
 #[derive(Default, Debug, Clone, Copy)]
-pub struct Seen {
+pub struct EventCounts {
     pub decided: u64,
     pub crashes: u64,
     pub rebirths: u64,
@@ -61,10 +61,10 @@ struct Rates {
     restart: u32,
     lose_store: u32,
     /// Percentage of Decided messages that are lost.
-    decided_lost: u32,
+    decided_loss_percent: u32,
     /// Percentage of Accept messages that are lost. Values then have few votes, so the choice of
     /// the value matters.
-    accept_lost: u32,
+    accept_loss_percent: u32,
 }
 
 impl Rates {
@@ -75,8 +75,8 @@ impl Rates {
             crash: one_of([0, 2, 5]),
             restart: one_of([4, 8, 30]),
             lose_store: one_of([0, 1, 4]),
-            decided_lost: one_of([0, 0, 95]),
-            accept_lost: one_of([0, 0, 60]),
+            decided_loss_percent: one_of([0, 0, 95]),
+            accept_loss_percent: one_of([0, 0, 60]),
         }
     }
 }
@@ -119,17 +119,17 @@ pub struct World {
     cut_off: Option<NodeId>,
     last_voter: Option<usize>,
     healing: bool,
-    pub seen: Seen,
+    pub counts: EventCounts,
 }
 
 /// Runs one seed. An error means that an invariant was violated.
-pub fn run(seed: u64, nodes: u64, bug: Option<Bug>) -> Result<Seen, String> {
+pub fn run(seed: u64, nodes: u64, bug: Option<Bug>) -> Result<EventCounts, String> {
     let mut world = World::new(seed, nodes, bug);
     for _ in 0..STEPS {
         world.step()?;
     }
     world.heal()?;
-    Ok(world.seen)
+    Ok(world.counts)
 }
 
 impl World {
@@ -162,7 +162,7 @@ impl World {
             cut_off: None,
             last_voter: None,
             healing: false,
-            seen: Seen::default(),
+            counts: EventCounts::default(),
         }
     }
 
@@ -257,8 +257,8 @@ impl World {
             }
             let lost_percent = match message {
                 _ if self.healing => 0,
-                Message::Decided { .. } => self.rates.decided_lost,
-                Message::Accept { .. } => self.rates.accept_lost,
+                Message::Decided { .. } => self.rates.decided_loss_percent,
+                Message::Accept { .. } => self.rates.accept_loss_percent,
                 _ => 0,
             };
             if self.rng.random_range(0..100) < lost_percent {
@@ -270,7 +270,7 @@ impl World {
     }
 
     fn check_decided(&mut self, plan: &Plan) -> Result<(), String> {
-        let seen = &mut self.seen;
+        let seen = &mut self.counts;
         let known = self.decided.entry(plan.number).or_insert_with(|| {
             seen.decided += 1;
             plan.clone()
@@ -285,7 +285,7 @@ impl World {
     fn check_message(&mut self, peer: usize, message: &Message<Plan>) -> Result<(), String> {
         match message {
             Message::Decided { value } => return self.check_decided(value),
-            Message::Refused { .. } => self.seen.refusals += 1,
+            Message::Refused { .. } => self.counts.refusals += 1,
             Message::Accept { instance, ballot, value, .. } => {
                 let known = self.values.entry((*instance, *ballot)).or_insert_with(|| value.clone());
                 if known != value {
@@ -293,13 +293,13 @@ impl World {
                 }
             }
             Message::Accepted { .. } => self.last_voter = Some(peer),
-            Message::Promise { vote: Some(_), .. } => self.seen.adopted += 1,
+            Message::Promise { vote: Some(_), .. } => self.counts.adopted += 1,
             _ => {}
         }
         if matches!(message, Message::Refused { .. }) {
             return Ok(());
         }
-        let Some((instance, _, ballot)) = message.place() else { return Ok(()) };
+        let Some((instance, _, ballot)) = message.instance_and_ballot() else { return Ok(()) };
         let answers = matches!(message, Message::Promise { .. } | Message::Accepted { .. });
         let peer = &mut self.peers[peer];
         if answers && peer.promised > Some((instance, ballot)) {
@@ -362,7 +362,7 @@ impl World {
         if self.peers[peer].node.is_none() {
             return Ok(());
         }
-        self.seen.crashes += 1;
+        self.counts.crashes += 1;
         let half = self.rng.random_bool(0.5);
         let peer = &mut self.peers[peer];
         peer.node = None;
@@ -395,7 +395,7 @@ impl World {
         let back = if self.rng.random_bool(0.7) { 0 } else { self.rng.random_range(0..self.decided.len()) };
         let told = self.decided.values().rev().nth(back).expect("it is less than their number").clone();
         self.crash(index)?;
-        self.seen.rebirths += 1;
+        self.counts.rebirths += 1;
         let peer = &mut self.peers[index];
         if self.bug != Some(Bug::KeepsIncarnation) {
             peer.incarnation += 1;
@@ -434,12 +434,12 @@ impl World {
             .filter(|&peer| newest.acceptors.contains(&(self.peers[peer].id, self.peers[peer].incarnation)))
             .collect();
         if listed.len() < newest.quorum() {
-            self.seen.without_quorum += 1;
+            self.counts.without_quorum += 1;
             return Ok(());
         }
         for step in 0..RECOVERY_STEPS {
             if self.decided.len() as u64 > newest.number {
-                self.seen.healed += 1;
+                self.counts.healed += 1;
                 return Ok(());
             }
             if self.network.is_empty() {

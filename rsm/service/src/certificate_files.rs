@@ -15,7 +15,7 @@ use clap::Args;
 use daemon::files::NewFile;
 use wire::input::read_text;
 
-use crate::certificates::{Authority, DAY, Holder, Issued};
+use crate::certificates::{Authority, CertifiedKey, DAY, Holder};
 use crate::{Program, path};
 
 /// Name of the CA's files, without their extensions.
@@ -120,7 +120,7 @@ impl Authority {
                 let read = |path: &Path| {
                     read_text(path, PEM_MAX_BYTES).map_err(|problem| format!("{}: {problem}", path.display()))
                 };
-                let again = Authority::again(Issued { certificate: read(&certificate)?, key: read(&key)? });
+                let again = Authority::from_issued(CertifiedKey { certificate: read(&certificate)?, key: read(&key)? });
                 return again
                     .map(Some)
                     .map_err(|error| format!("cannot use {}: {error}; choose another directory", key.display()));
@@ -133,7 +133,7 @@ impl Authority {
     ///
     /// # Errors
     /// Returns a one-line message with the cause and the remedy.
-    pub fn issue_verified(&self, holder: &Holder, days: u32) -> Result<Issued, String> {
+    pub fn issue_verified(&self, holder: &Holder, days: u32) -> Result<CertifiedKey, String> {
         let issued = self.issue(holder, SystemTime::now() + days * DAY);
         let issued = issued.map_err(|error| format!("{}: {error}", holder.stem()))?;
         wire::check_issued(&issued.certificate, &self.issued().certificate).map_err(|problem| {
@@ -199,7 +199,7 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
 fn write_pair(
     dir: &Path,
     stem: &str,
-    issued: &Issued,
+    issued: &CertifiedKey,
     pending: &mut Vec<(NewFile, PathBuf)>,
 ) -> Result<PathBuf, String> {
     let (certificate, key) = cert_and_key_paths(dir, stem);

@@ -28,7 +28,7 @@ pub enum Holder {
 
 /// A certificate and its key, in PEM.
 #[derive(Clone)]
-pub struct Issued {
+pub struct CertifiedKey {
     /// The certificate, which is public.
     pub certificate: String,
     /// Its private key.
@@ -38,7 +38,7 @@ pub struct Issued {
 /// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    issued: Issued,
+    issued: CertifiedKey,
 }
 
 impl Authority {
@@ -50,7 +50,7 @@ impl Authority {
         let params = authority_params();
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?.pem();
-        let issued = Issued { certificate, key: key.serialize_pem() };
+        let issued = CertifiedKey { certificate, key: key.serialize_pem() };
         Ok(Authority { issuer: Issuer::new(params, key), issued })
     }
 
@@ -58,13 +58,13 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if the key is not in PEM format.
-    pub fn again(issued: Issued) -> Result<Authority, rcgen::Error> {
+    pub fn from_issued(issued: CertifiedKey) -> Result<Authority, rcgen::Error> {
         let key = KeyPair::from_pem(&issued.key)?;
         Ok(Authority { issuer: Issuer::new(authority_params(), key), issued })
     }
 
     /// Returns the authority's own certificate and key.
-    pub fn issued(&self) -> &Issued {
+    pub fn issued(&self) -> &CertifiedKey {
         &self.issued
     }
 
@@ -72,7 +72,7 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if the name is not valid in a certificate.
-    pub fn issue(&self, holder: &Holder, until: SystemTime) -> Result<Issued, rcgen::Error> {
+    pub fn issue(&self, holder: &Holder, until: SystemTime) -> Result<CertifiedKey, rcgen::Error> {
         let mut params = CertificateParams::new(holder.names())?;
         if let Holder::Client(uri) = holder
             && uri.contains(':')
@@ -88,7 +88,7 @@ impl Authority {
         }
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
-        Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
+        Ok(CertifiedKey { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
 

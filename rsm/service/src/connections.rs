@@ -26,7 +26,7 @@ use wire::{Connection, HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Listene
 
 use crate::forwarding::{Primary, forwarded_max};
 use crate::status::MemberWatch;
-use crate::telemetry::metrics::{Connected, Peer};
+use crate::telemetry::metrics::{ConnectionGuard, Peer};
 use crate::{ConnectionCounters, Member, NetworkThreads, TurnedAway};
 
 /// Maximum number of client connections, if the open file limit allows that many. Each uses about 20 KiB of memory.
@@ -96,9 +96,9 @@ pub(crate) struct ServerState<C> {
     tls: Option<Tls>,
     clients: Arc<C>,
     /// Open connections.
-    open: AtomicUsize,
+    open_count: AtomicUsize,
     /// When a rejection was last logged.
-    last_refusal: Mutex<Option<Instant>>,
+    last_rejection_at: Mutex<Option<Instant>>,
     /// See [`clients_max`].
     clients_max: usize,
     network: NetworkThreads,
@@ -109,7 +109,7 @@ struct CountedConnection<C>(Arc<ServerState<C>>);
 
 impl<C> Drop for CountedConnection<C> {
     fn drop(&mut self) {
-        self.0.open.fetch_sub(1, Ordering::Relaxed);
+        self.0.open_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -229,7 +229,7 @@ async fn serve<C: Clients>(
         let sends_proxy_protocol = problem == wire::balancer::NO_PROXY;
         if sends_proxy_protocol && edge.tls.is_none() {
             edge.counters.turned_away(TurnedAway::Malformed);
-            return Box::pin(connection.refuse_unread(problem)).await;
+            return Box::pin(connection.reject_unread(problem)).await;
         }
     } else if port == Port::Forwarding && !connection.is_forwarded() {
         // A connection is forwarded at most once, and not at all if it asks for this member.
@@ -269,7 +269,7 @@ async fn serve<C: Clients>(
     if connection.is_forwarded() {
         let line = "this is a forward-listen port, which forwards clients to the primary; use each member's own \
             address in the member list";
-        return edge.refuse(&mut connection, &peer, TurnedAway::Member, line.into()).await;
+        return edge.reject(&mut connection, &peer, TurnedAway::Member, line.into()).await;
     }
 
     // The home runtime serves the members, so that a reconnect storm does not delay their messages.
@@ -297,8 +297,8 @@ impl<C: Clients> ServerState<C> {
             counters: Arc::clone(member.counters()),
             tls,
             clients,
-            open: AtomicUsize::new(0),
-            last_refusal: Mutex::new(None),
+            open_count: AtomicUsize::new(0),
+            last_rejection_at: Mutex::new(None),
             clients_max: connections_max(),
             network: member.network.clone(),
         }
@@ -306,7 +306,7 @@ impl<C: Clients> ServerState<C> {
 
     /// Counts another connection, unless `open_max` are already open.
     fn count_connection(self: &Arc<Self>, open_max: usize) -> Option<CountedConnection<C>> {
-        let open_before = self.open.fetch_add(1, Ordering::Relaxed);
+        let open_before = self.open_count.fetch_add(1, Ordering::Relaxed);
         // If the limit is exceeded, dropping this value undoes the increment.
         let counted = CountedConnection(Arc::clone(self));
         if open_before < open_max { Some(counted) } else { None }
@@ -334,7 +334,7 @@ impl<C: Clients> ServerState<C> {
         if !wanted.contains(member.0) {
             return Some(format!("member {member} is not one of the requested members"));
         }
-        if self.open.load(Ordering::Relaxed) > self.sixteenths(SPARE_ACCEPT_SIXTEENTHS) {
+        if self.open_count.load(Ordering::Relaxed) > self.sixteenths(SPARE_ACCEPT_SIXTEENTHS) {
             self.on_spares_rejected(1);
             return Some(format!("member {member} has no room for a spare connection"));
         }
@@ -343,7 +343,7 @@ impl<C: Clients> ServerState<C> {
 
     /// Closes spare connections if the member's connections exceed this fraction of its limit.
     async fn make_room(&self, kept_sixteenths: usize) {
-        let open = self.open.load(Ordering::Relaxed);
+        let open = self.open_count.load(Ordering::Relaxed);
         if open <= self.sixteenths(kept_sixteenths) {
             return;
         }
@@ -377,7 +377,7 @@ impl<C: Clients> ServerState<C> {
     /// The queue in which a new client waits for its TLS handshake. A client over the limit skips the queue and is
     /// rejected right away, because it is using one of the connections reserved for members.
     fn handshake_queue(&self) -> Option<&HandshakeQueue> {
-        if self.open.load(Ordering::Relaxed) <= self.clients_max { Some(&self.counters.handshakes) } else { None }
+        if self.open_count.load(Ordering::Relaxed) <= self.clients_max { Some(&self.counters.handshakes) } else { None }
     }
 
     /// Handles a caller without a valid hello. A rejection is sent only if the caller speaks this protocol.
@@ -389,16 +389,16 @@ impl<C: Clients> ServerState<C> {
                 let advice = "upgrade the older of the two";
                 let line =
                     format!("member {own} uses protocol version {version}, but the peer uses {theirs}; {advice}");
-                return self.refuse(connection, peer, TurnedAway::Version, line).await;
+                return self.reject(connection, peer, TurnedAway::Version, line).await;
             }
             HelloError::OutdatedClient => {
                 if self.may_log_refusal() {
                     tracing::warn!(peer, "refused a client older than version 0.1.2; upgrade the client");
                 }
-                return self.refuse(connection, peer, TurnedAway::Version, error.to_string()).await;
+                return self.reject(connection, peer, TurnedAway::Version, error.to_string()).await;
             }
             HelloError::Malformed => {
-                return self.refuse(connection, peer, TurnedAway::Malformed, error.to_string()).await;
+                return self.reject(connection, peer, TurnedAway::Malformed, error.to_string()).await;
             }
             HelloError::Timeout => self.counters.turned_away(TurnedAway::Silent),
             HelloError::SpeaksTls => self.counters.turned_away(TurnedAway::Tls),
@@ -409,7 +409,7 @@ impl<C: Clients> ServerState<C> {
     }
 
     /// Counts and logs a rejection, and sends the message `refused` to the caller.
-    async fn refuse(&self, connection: &mut Connection, peer: &str, reason: TurnedAway, refused: String) {
+    async fn reject(&self, connection: &mut Connection, peer: &str, reason: TurnedAway, refused: String) {
         self.counters.turned_away(reason);
         // On a backup, this is the only sign that it could not take over the primary's clients.
         if matches!(reason, TurnedAway::Full) && self.may_log_refusal() {
@@ -437,7 +437,7 @@ impl<C: Clients> ServerState<C> {
             }
             return None;
         };
-        let _connected = Connected::new(&self.counters, Peer::Forwarded);
+        let _connected = ConnectionGuard::new(&self.counters, Peer::Forwarded);
         let report = |problem: &str| {
             if self.may_log_refusal() {
                 tracing::warn!(
@@ -462,7 +462,7 @@ impl<C: Clients> ServerState<C> {
     }
 
     fn may_log_refusal(&self) -> bool {
-        let mut last = self.last_refusal.lock();
+        let mut last = self.last_rejection_at.lock();
         let now = Instant::now();
         let is_due = last.is_none_or(|last| now - last >= REFUSAL_LOG_INTERVAL);
         if is_due {
@@ -474,8 +474,8 @@ impl<C: Clients> ServerState<C> {
     async fn serve_member(&self, mut connection: Connection, hello: Hello) {
         // This also makes the current runtime poll the socket.
         connection.close_first();
-        let _connected = Connected::new(&self.counters, Peer::Member);
-        let _reachable = self.watch.connected(&hello);
+        let _connected = ConnectionGuard::new(&self.counters, Peer::Member);
+        let _reachable = self.watch.track_connection(&hello);
         let peer = connection.peer();
         match self.handle.accept_peer(connection, hello).await {
             Ok(()) => {}
@@ -493,7 +493,7 @@ impl<C: Clients> ServerState<C> {
     fn check(&self, connection: &Connection, hello: &Hello) -> Result<(), (TurnedAway, String)> {
         let member = self.handle.member();
         let cluster = self.cluster();
-        if self.open.load(Ordering::Relaxed) > self.clients_max {
+        if self.open_count.load(Ordering::Relaxed) > self.clients_max {
             let full = format!(
                 "member {member} has reached its limit of {} client connections; try again later",
                 self.clients_max
@@ -521,17 +521,17 @@ impl<C: Clients> ServerState<C> {
             _ = connection.read_u8() => return,
         };
         if let Err(line) = running {
-            return self.refuse(&mut connection, peer, TurnedAway::Stuck, line).await;
+            return self.reject(&mut connection, peer, TurnedAway::Stuck, line).await;
         }
         if let Err((reason, line)) = self.check(&connection, hello) {
-            return self.refuse(&mut connection, peer, reason, line).await;
+            return self.reject(&mut connection, peer, reason, line).await;
         }
         if connection.is_forwarded() && self.clients.allows_forwarded_spares() {
             connection.allow_spares();
         }
         let welcome = Welcome::Accepted { cluster: self.cluster(), member: self.handle.member().0 };
         if connection.welcome(&welcome).await.is_ok() {
-            let _connected = Connected::new(&self.counters, Peer::Client);
+            let _connected = ConnectionGuard::new(&self.counters, Peer::Client);
             self.clients.serve(connection).await;
         }
     }

@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns a one-line message if it has expired.
 pub(crate) fn check(tls: &Tls) -> Result<(), String> {
     let end = tls.end_without_authority();
-    if SystemTime::now() <= end { Ok(()) } else { Err(expired(end, false)) }
+    if SystemTime::now() <= end { Ok(()) } else { Err(expired_message(end, false)) }
 }
 
 /// Logs a daily warning while the certificate is about to expire or has expired.
@@ -45,7 +45,7 @@ pub(crate) async fn warn_about_expiry(tls: Tls) {
 
 fn warning(validity: &RangeInclusive<SystemTime>, is_authority: bool, now: SystemTime) -> Option<String> {
     let end = *validity.end();
-    let Ok(left) = end.duration_since(now) else { return Some(expired(end, is_authority)) };
+    let Ok(left) = end.duration_since(now) else { return Some(expired_message(end, is_authority)) };
     let notice =
         WARNING_PERIOD_MAX.min(end.duration_since(*validity.start()).unwrap_or_default() / WARNING_PERIOD_DIVISOR);
     (left < notice).then(|| {
@@ -58,7 +58,7 @@ fn warning(validity: &RangeInclusive<SystemTime>, is_authority: bool, now: Syste
     })
 }
 
-fn expired(end: SystemTime, is_authority: bool) -> String {
+fn expired_message(end: SystemTime, is_authority: bool) -> String {
     let end = humantime::format_rfc3339_seconds(end);
     if is_authority {
         format!("this member's CA expired at {end}, so some clients cannot connect; rotate the CA")

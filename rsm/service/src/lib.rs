@@ -73,7 +73,7 @@ pub use crate::options::common::{CommonSettings, LogMib};
 pub use crate::options::member_list::MemberList;
 pub use crate::options::settings::is_in_memory;
 pub use crate::options::table::{Setting, SettingsSource, SettingsTable, path};
-pub use crate::output::{EXIT_FAULT, EXIT_USAGE, say};
+pub use crate::output::{EXIT_FAULT, EXIT_USAGE, print_to_stderr};
 pub use crate::ports::{endpoints, free_ports};
 pub use crate::private_files::make_new_files_private;
 pub use crate::private_files::{create_private_directory, create_private_file};

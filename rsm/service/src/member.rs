@@ -174,7 +174,7 @@ impl Member {
             cluster: node_settings.cluster.clone(),
             counters: Arc::clone(&counters),
             watch: Arc::clone(&watch),
-            started: SystemTime::now(),
+            started_at: SystemTime::now(),
             tls: tls.clone(),
             handle: OnceLock::new(),
             families,

@@ -19,7 +19,7 @@ impl Program {
             daemon::output::stdout(text);
             return ExitCode::SUCCESS;
         }
-        self.printed(std::io::stdout().write_all(text.as_bytes()))
+        self.exit_code_after_print(std::io::stdout().write_all(text.as_bytes()))
     }
 
     /// Prints text to stdout, for a process that carries on even if that fails.
@@ -30,7 +30,7 @@ impl Program {
     /// Returns the exit status for a process whose write to stdout had this result.
     ///
     /// A closed pipe is not an error, because it only means that its reader, such as `head`, has read enough.
-    pub fn printed(&self, result: std::io::Result<()>) -> ExitCode {
+    pub fn exit_code_after_print(&self, result: std::io::Result<()>) -> ExitCode {
         match result.and_then(|()| std::io::stdout().flush()) {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {
                 self.warn(&format!("cannot write the output: {error}"));
@@ -48,11 +48,11 @@ impl Program {
 
     /// Prints a line to stderr with the application's name, hiding any parts that could be secrets.
     pub fn warn(&self, line: &str) {
-        say(&format!("{}: {}", self.name, wire::secret::hide_in(line)));
+        print_to_stderr(&format!("{}: {}", self.name, wire::secret::hide_in(line)));
     }
 }
 
 /// Prints a line to stderr. If stderr is closed, there is nowhere else to put it.
-pub fn say(line: &str) {
+pub fn print_to_stderr(line: &str) {
     daemon::output::stderr(format!("{line}\n"));
 }

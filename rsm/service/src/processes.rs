@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::descendants::Descendants;
 use crate::service_manager::SOCKET_VARIABLE;
-use crate::{DataDir, Program, StopSignals, say};
+use crate::{DataDir, Program, StopSignals, print_to_stderr};
 
 /// The environment variable that holds the parent's process id. The processes must not outlive their parent.
 const PARENT: &str = "PARENT";
@@ -46,7 +46,7 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Processes {
     /// The application that this process is running.
-    own: Program,
+    own_program: Program,
     /// Directory for their logs.
     dir: PathBuf,
     /// The flag that selects a different directory.
@@ -85,7 +85,7 @@ impl Processes {
         let children =
             signal(SignalKind::child()).map_err(|error| format!("cannot install a signal handler: {error}"))?;
         Ok(Processes {
-            own: *dir.program(),
+            own_program: *dir.program(),
             dir: dir.path().to_owned(),
             flag: dir.flag(),
             is_temporary: dir.is_temporary(),
@@ -113,7 +113,7 @@ impl Processes {
         let process = &mut self.processes[index];
         let start = || -> io::Result<Child> {
             let mut command = Command::new(std::env::current_exe()?);
-            if process.program != self.own {
+            if process.program != self.own_program {
                 command.arg0(process.program.name);
             }
             for name in PER_MEMBER_VARIABLES {
@@ -170,7 +170,7 @@ impl Processes {
         let file = std::env::current_exe().map_or_else(|_| program.name.into(), |path| path.display().to_string());
         let arguments: Vec<_> = arguments.iter().map(|argument| quoted(argument)).collect();
         let command = format!("{} {}", quoted(&file), arguments.join(" "));
-        if *program == self.own { command } else { format!("(exec -a {} {command})", program.name) }
+        if *program == self.own_program { command } else { format!("(exec -a {} {command})", program.name) }
     }
 
     /// Watches the processes until a signal arrives or the `--exec` command exits. Reports each process that dies, and
@@ -225,11 +225,11 @@ impl Processes {
         self.processes[index].child = None;
         let name = &self.processes[index].name;
         if restart {
-            say(&format!("{name} {how}; restarting it"));
+            print_to_stderr(&format!("{name} {how}; restarting it"));
             sleep(RESTART_PAUSE).await;
             return self.spawn(index);
         }
-        say(&format!("{name} {how}; start it again with: {}", self.command_line(index)));
+        print_to_stderr(&format!("{name} {how}; start it again with: {}", self.command_line(index)));
         Ok(())
     }
 

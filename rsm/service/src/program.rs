@@ -36,10 +36,10 @@ impl Program {
 
     /// Returns a command-line definition with this application's names filled into its texts.
     pub fn command<F: CommandFactory>(&self) -> Command {
-        self.named(F::command())
+        self.fill_in_names(F::command())
     }
 
-    fn named(&self, command: Command) -> Command {
+    fn fill_in_names(&self, command: Command) -> Command {
         let named = |text: &StyledStr| {
             let text = text.to_string().replace("{variables}", self.variables).replace("{contents}", self.contents);
             let text = text.replace("{log_mib}", &self.log_mib.to_string());
@@ -51,7 +51,7 @@ impl Program {
             let argument = argument.help(Resettable::from(help)).long_help(Resettable::from(long_help));
             if argument.get_default_values() == ["{cluster}"] { argument.default_value(self.cluster) } else { argument }
         });
-        command.mut_subcommands(|subcommand| self.named(subcommand))
+        command.mut_subcommands(|subcommand| self.fill_in_names(subcommand))
     }
 
     /// Parses a command line. If the user asks for help or there is an error, prints the help or
@@ -64,7 +64,7 @@ impl Program {
             if error.use_stderr() {
                 self.complain(&self.one_line(&error.to_string()))
             } else {
-                self.printed(error.print())
+                self.exit_code_after_print(error.print())
             }
         })
     }

@@ -26,14 +26,14 @@ type Store = (MemberId, Incarnation);
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
     connections: BTreeMap<Store, Connections>,
-    owed: BTreeMap<MemberId, PendingAck>,
+    pending_acks: BTreeMap<MemberId, PendingAck>,
 }
 
 #[derive(Debug, Default)]
 struct Connections {
     open: usize,
     /// When the last one was closed.
-    closed: Duration,
+    last_closed_at: Duration,
 }
 
 /// A member has not acknowledged the end of the log.
@@ -47,38 +47,39 @@ struct PendingAck {
 
 impl Reachability {
     /// A store opened a connection to this member.
-    pub(crate) fn connected(&mut self, store: Store) {
+    pub(crate) fn on_connected(&mut self, store: Store) {
         self.connections.entry(store).or_default().open += 1;
     }
 
     /// One of the store's connections was closed.
-    pub(crate) fn disconnected(&mut self, now: Duration, store: Store) {
+    pub(crate) fn on_disconnected(&mut self, now: Duration, store: Store) {
         if let Some(connections) = self.connections.get_mut(&store) {
             connections.open = connections.open.saturating_sub(1);
-            connections.closed = now;
+            connections.last_closed_at = now;
         }
         // A store without an entry also counts as unreachable, so the entries of replaced stores can be removed.
-        self.connections.retain(|_, other| other.open > 0 || now.saturating_sub(other.closed) < UNREACHABLE_AFTER);
+        self.connections
+            .retain(|_, other| other.open > 0 || now.saturating_sub(other.last_closed_at) < UNREACHABLE_AFTER);
     }
 
     /// Records the last op that each other member has acknowledged. `acked_ops` is empty if this member is not the
     /// primary.
-    pub(crate) fn acknowledged(&mut self, now: Duration, last_op: u64, acked_ops: &BTreeMap<MemberId, u64>) {
+    pub(crate) fn on_acknowledged(&mut self, now: Duration, last_op: u64, acked_ops: &BTreeMap<MemberId, u64>) {
         let owed = acked_ops.iter().filter(|(_, acked_op)| **acked_op < last_op).map(|(&member, &acked_op)| {
-            let before = self.owed.get(&member).filter(|before| before.acked_op == acked_op);
+            let before = self.pending_acks.get(&member).filter(|before| before.acked_op == acked_op);
             (member, before.copied().unwrap_or(PendingAck { acked_op, since: now }))
         });
-        self.owed = owed.collect();
+        self.pending_acks = owed.collect();
     }
 
     /// Whether the store's process can be reached. Always true for the first [`UNREACHABLE_AFTER`] after startup.
     pub(crate) fn is_reachable(&self, now: Duration, store: Store) -> bool {
         let is_recent = |since: Duration| now.saturating_sub(since) < UNREACHABLE_AFTER;
         let is_connected = match self.connections.get(&store) {
-            Some(connections) => connections.open > 0 || is_recent(connections.closed),
+            Some(connections) => connections.open > 0 || is_recent(connections.last_closed_at),
             None => is_recent(Duration::ZERO),
         };
-        is_connected && self.owed.get(&store.0).is_none_or(|owed| is_recent(owed.since))
+        is_connected && self.pending_acks.get(&store.0).is_none_or(|owed| is_recent(owed.since))
     }
 }
 
@@ -95,12 +96,12 @@ mod tests {
     #[test]
     fn a_member_whose_connection_closed_is_unreachable_after_ten_seconds() {
         let mut reachability = Reachability::default();
-        reachability.connected(STORE);
+        reachability.on_connected(STORE);
         assert!(reachability.is_reachable(seconds(100), STORE));
-        reachability.disconnected(seconds(100), STORE);
+        reachability.on_disconnected(seconds(100), STORE);
         assert!(reachability.is_reachable(seconds(109), STORE));
         assert!(!reachability.is_reachable(seconds(110), STORE));
-        reachability.connected(STORE);
+        reachability.on_connected(STORE);
         assert!(reachability.is_reachable(seconds(111), STORE), "it came back");
         assert!(
             !reachability.is_reachable(seconds(111), (STORE.0, Incarnation(8))),
@@ -118,9 +119,9 @@ mod tests {
     #[test]
     fn a_connected_member_that_stops_acknowledging_is_unreachable_after_ten_seconds() {
         let mut reachability = Reachability::default();
-        reachability.connected(STORE);
+        reachability.on_connected(STORE);
         let mut look = |now, last_op, acked_op| {
-            reachability.acknowledged(seconds(now), last_op, &BTreeMap::from([(STORE.0, acked_op)]));
+            reachability.on_acknowledged(seconds(now), last_op, &BTreeMap::from([(STORE.0, acked_op)]));
             reachability.is_reachable(seconds(now), STORE)
         };
         assert!(look(100, 5, 5));
@@ -134,9 +135,9 @@ mod tests {
     #[test]
     fn a_stepped_down_primary_waits_for_no_acknowledgement() {
         let mut reachability = Reachability::default();
-        reachability.connected(STORE);
-        reachability.acknowledged(seconds(100), 9, &BTreeMap::from([(STORE.0, 5)]));
-        reachability.acknowledged(seconds(101), 9, &BTreeMap::new());
+        reachability.on_connected(STORE);
+        reachability.on_acknowledged(seconds(100), 9, &BTreeMap::from([(STORE.0, 5)]));
+        reachability.on_acknowledged(seconds(101), 9, &BTreeMap::new());
         assert!(reachability.is_reachable(seconds(200), STORE));
     }
 
@@ -145,8 +146,8 @@ mod tests {
         let mut reachability = Reachability::default();
         for incarnation in 0..100 {
             let store = (STORE.0, Incarnation(incarnation));
-            reachability.connected(store);
-            reachability.disconnected(seconds(20 * u64::try_from(incarnation).expect("small")), store);
+            reachability.on_connected(store);
+            reachability.on_disconnected(seconds(20 * u64::try_from(incarnation).expect("small")), store);
         }
         assert_eq!(reachability.connections.len(), 1);
     }

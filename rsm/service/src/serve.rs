@@ -86,7 +86,7 @@ impl Program {
                 // The address may become free, so exit with a status that allows a restart.
                 Err(error) if error.is_address_in_use() => {
                     let line = error.to_string();
-                    manager.failed(&line);
+                    manager.notify_failed(&line);
                     self.warn(&line);
                     return ExitCode::from(EXIT_FAULT);
                 }
@@ -103,7 +103,7 @@ impl Program {
         {
             return self.complain(&format!("--test-control {endpoint}: {error}"));
         }
-        manager.ready();
+        manager.notify_ready();
 
         // The three reporters never return. `None` means that a stop signal arrived.
         let ended = tokio::select! {
@@ -116,7 +116,7 @@ impl Program {
         match ended {
             None => {
                 tracing::info!("stopping");
-                manager.stopping();
+                manager.notify_stopping();
                 tokio::select! {
                     () = member.stop() => ExitCode::SUCCESS,
                     // A second signal makes the process exit immediately.
@@ -125,7 +125,7 @@ impl Program {
             }
             Some(Ok(())) => ExitCode::SUCCESS,
             Some(Err(line)) => {
-                manager.failed(&line);
+                manager.notify_failed(&line);
                 self.warn(&line);
                 // A member that was removed or replaced must not be restarted.
                 let is_leaving = member.handle().status().is_leaving;
@@ -176,7 +176,7 @@ async fn start_with_retries<T>(
     let needs_operator = Notify::new();
     let release_boot = async {
         needs_operator.notified().await;
-        manager.ready();
+        manager.notify_ready();
         // The watchdog is running from now on, even while a later attempt opens a large store.
         manager.feed_watchdog().await
     };
@@ -196,7 +196,7 @@ async fn start_with_retries<T>(
                 tracing::warn!("{reason}; the member will start automatically once this is resolved");
                 last_line = Some(Instant::now());
             }
-            manager.waiting(&reason);
+            manager.notify_waiting(&reason);
             if is_lasting {
                 needs_operator.notify_one();
             }

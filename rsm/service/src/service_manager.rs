@@ -36,7 +36,7 @@ const START_EXTENSION: Duration = Duration::from_secs(60);
 pub(crate) struct ServiceManager {
     socket: Option<UnixDatagram>,
     /// Interval between watchdog pings: half the longest allowed gap.
-    sign_of_life: Option<Duration>,
+    watchdog_interval: Option<Duration>,
 }
 
 impl ServiceManager {
@@ -53,23 +53,23 @@ impl ServiceManager {
                 ),
             }
         }
-        ServiceManager { socket, sign_of_life: watchdog_timeout().map(|timeout| timeout / 2) }
+        ServiceManager { socket, watchdog_interval: watchdog_timeout().map(|timeout| timeout / 2) }
     }
 
     /// Reports that the member is listening and has opened its store, or that the boot should not wait for that.
-    pub(crate) fn ready(&self) {
+    pub(crate) fn notify_ready(&self) {
         self.send("READY=1");
     }
 
     /// Reports why the member cannot start yet, and asks for more time. The `install` script that `lock-server setup`
     /// writes matches on the first words.
-    pub(crate) fn waiting(&self, line: &str) {
+    pub(crate) fn notify_waiting(&self, line: &str) {
         self.send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS=waiting to start: {line}", START_EXTENSION.as_micros()));
     }
 
     /// Pings the watchdog until the member has a replica thread.
     pub(crate) async fn feed_watchdog(&self) -> ! {
-        if let Some(interval) = self.sign_of_life {
+        if let Some(interval) = self.watchdog_interval {
             loop {
                 self.send("WATCHDOG=1");
                 tokio::time::sleep(interval.min(INTERVAL)).await;
@@ -79,12 +79,12 @@ impl ServiceManager {
     }
 
     /// Reports that the member is stopping on request.
-    pub(crate) fn stopping(&self) {
+    pub(crate) fn notify_stopping(&self) {
         self.send("STOPPING=1\nSTATUS=stopping");
     }
 
     /// Reports why the member has stopped.
-    pub(crate) fn failed(&self, line: &str) {
+    pub(crate) fn notify_failed(&self, line: &str) {
         self.send(&format!("STATUS={line}"));
     }
 
@@ -101,10 +101,10 @@ impl ServiceManager {
                 self.send(&format!("STATUS={text}"));
                 reported = text;
             }
-            if self.sign_of_life.is_some() && handle.silent_for() <= SILENT_MAX {
+            if self.watchdog_interval.is_some() && handle.silent_for() <= SILENT_MAX {
                 self.send("WATCHDOG=1");
             }
-            tokio::time::sleep(self.sign_of_life.map_or(INTERVAL, |interval| interval.min(INTERVAL))).await;
+            tokio::time::sleep(self.watchdog_interval.map_or(INTERVAL, |interval| interval.min(INTERVAL))).await;
         }
     }
 
@@ -153,7 +153,7 @@ mod tests {
         let path = dir.path().join("notify");
         let manager = UnixDatagram::bind(&path).expect("bound");
         let socket = connect(path.to_str().expect("text")).expect("connected");
-        ServiceManager { socket: Some(socket), sign_of_life: None }.stopping();
+        ServiceManager { socket: Some(socket), watchdog_interval: None }.notify_stopping();
         let mut datagram = [0; 100];
         let size = manager.recv(&mut datagram).expect("a datagram");
         assert_eq!(&datagram[..size], b"STOPPING=1\nSTATUS=stopping");
@@ -167,7 +167,7 @@ mod tests {
         let manager = UnixDatagram::bind(&path).expect("bound");
         let socket = connect(path.to_str().expect("text")).expect("connected");
         drop(manager);
-        ServiceManager { socket: Some(socket), sign_of_life: None }.ready();
-        ServiceManager { socket: None, sign_of_life: None }.ready();
+        ServiceManager { socket: Some(socket), watchdog_interval: None }.notify_ready();
+        ServiceManager { socket: None, watchdog_interval: None }.notify_ready();
     }
 }

@@ -27,10 +27,10 @@ const STUCK_POLL: Duration = Duration::from_millis(10);
 pub struct MemberWatch {
     /// Name of the durability mode.
     mode: String,
-    started: Instant,
+    started_at: Instant,
     core: Mutex<Reachability>,
     /// A warning for the operator while one of the store's files is deleted or replaced.
-    unlinked: Mutex<Option<String>>,
+    unlinked_warning: Mutex<Option<String>>,
     /// Ensures that only one of the tasks waiting for a stuck replica thread polls it.
     polling: tokio::sync::Mutex<()>,
 }
@@ -43,8 +43,8 @@ pub(crate) struct MemberConnection {
 
 impl Drop for MemberConnection {
     fn drop(&mut self) {
-        let now = self.watch.started.elapsed();
-        self.watch.core.lock().disconnected(now, self.store);
+        let now = self.watch.started_at.elapsed();
+        self.watch.core.lock().on_disconnected(now, self.store);
     }
 }
 
@@ -52,9 +52,9 @@ impl MemberWatch {
     pub(crate) fn start(mode: Durability) -> Arc<Self> {
         Arc::new(MemberWatch {
             mode: mode.to_string(),
-            started: Instant::now(),
+            started_at: Instant::now(),
             core: Mutex::default(),
-            unlinked: Mutex::default(),
+            unlinked_warning: Mutex::default(),
             polling: tokio::sync::Mutex::default(),
         })
     }
@@ -64,18 +64,18 @@ impl MemberWatch {
         &self.mode
     }
 
-    pub(crate) fn unlinked(&self) -> Option<String> {
-        self.unlinked.lock().clone()
+    pub(crate) fn unlinked_warning(&self) -> Option<String> {
+        self.unlinked_warning.lock().clone()
     }
 
     pub(crate) fn set_unlinked(&self, line: Option<String>) {
-        *self.unlinked.lock() = line;
+        *self.unlinked_warning.lock() = line;
     }
 
     /// Counts the member that sent this hello as connected until the result is dropped.
-    pub(crate) fn connected(self: &Arc<Self>, hello: &Hello) -> MemberConnection {
+    pub(crate) fn track_connection(self: &Arc<Self>, hello: &Hello) -> MemberConnection {
         let store = (MemberId(hello.sender), Incarnation(hello.secret));
-        self.core.lock().connected(store);
+        self.core.lock().on_connected(store);
         MemberConnection { watch: Arc::clone(self), store }
     }
 
@@ -88,7 +88,7 @@ impl MemberWatch {
                 tracing::info!("the replica thread is running again");
             }
             let status = handle.status();
-            self.core.lock().acknowledged(self.started.elapsed(), status.last.op, &status.acknowledged);
+            self.core.lock().on_acknowledged(self.started_at.elapsed(), status.last.op, &status.acknowledged);
             tokio::time::sleep(ACK_CHECK_INTERVAL).await;
         }
     }
@@ -151,7 +151,7 @@ impl MemberWatch {
                 entry.op
             ));
         }
-        problems.extend(self.unlinked());
+        problems.extend(self.unlinked_warning());
         problems.extend(handle.compare_clocks().iter().flat_map(ClockComparison::problems));
         problems
     }
@@ -168,7 +168,7 @@ impl MemberWatch {
 
     /// The members of the view that this member cannot reach, or excludes because of their version.
     pub(crate) fn unreachable(&self, handle: &Handle, status: &Status) -> BTreeSet<MemberId> {
-        let now = self.started.elapsed();
+        let now = self.started_at.elapsed();
         let core = self.core.lock();
         let own = status.identity.member;
         let others = status.view.iter().flat_map(|view| &view.slots).filter(|slot| slot.member != own);

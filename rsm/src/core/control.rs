@@ -20,7 +20,7 @@ pub struct Identity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Control {
     /// The proposed view 1 of a new cluster, until it is decided (S10).
-    pub founding: Option<View>,
+    pub bootstrap_view: Option<View>,
     /// Promise, vote, proposal and last decided view. `None` until a decided view is known.
     pub config: Option<paxos::Durable<View>>,
 }
@@ -28,7 +28,7 @@ pub struct Control {
 impl Control {
     /// What a new incarnation takes over from the old one: the last view, but no promise.
     pub fn inherited(view: Option<View>) -> Control {
-        Control { founding: None, config: view.map(paxos::Durable::after) }
+        Control { bootstrap_view: None, config: view.map(paxos::Durable::after) }
     }
 
     /// The record with this decided view, if it is newer. Older promises are then meaningless.

@@ -72,7 +72,7 @@ impl SnapshotImage {
 
     /// Frees about this many bytes at the end. After this, the snapshot is incomplete and must not
     /// be used.
-    pub(crate) fn shed(&mut self, bytes: usize) {
+    pub(crate) fn free_tail(&mut self, bytes: usize) {
         let mut left = bytes;
         while left > 0
             && let Some((end, part)) = self.parts.last_mut()
@@ -176,7 +176,7 @@ mod tests {
             let mut steps = 0;
             while image.size_bytes() > 0 {
                 let before = image.size_bytes();
-                image.shed(16);
+                image.free_tail(16);
                 assert!(image.size_bytes() < before);
                 steps += 1;
             }

@@ -48,7 +48,7 @@ pub enum Input {
     /// All records up to this one are durable.
     Durable {
         /// The last of these records.
-        token: RecordNumber,
+        record_number: RecordNumber,
     },
     /// A member's process is gone: its host has reset or refused a connection.
     Unreachable {
@@ -255,7 +255,7 @@ pub struct Skipped {
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The configuration for creating a cluster. After that, the view defines the membership.
-    pub founding: Bootstrap,
+    pub bootstrap: Bootstrap,
     /// The address of this member, for views that list it.
     pub address: String,
     /// The timers.

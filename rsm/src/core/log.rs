@@ -17,18 +17,18 @@ pub(crate) struct Log {
     base: Viewstamp,
     entries: VecDeque<StoredEntry>,
     /// Total size of all entries that were added before the first one in `entries`, in bytes.
-    start: u64,
+    start_bytes: u64,
     /// Total size of all entries that were ever added, in bytes.
-    end: u64,
+    end_bytes: u64,
     /// Entries up to this op are not needed. They are freed in small steps.
-    released: u64,
+    released_op: u64,
 }
 
 /// An entry, and the cumulative size in bytes of all entries added up to and including it.
 #[derive(Clone)]
 struct StoredEntry {
     entry: Arc<Entry>,
-    end: u64,
+    end_bytes: u64,
 }
 
 impl Log {
@@ -50,12 +50,12 @@ impl Log {
     /// Approximate space that the log takes up on the medium, in bytes. It includes truncated entries, because their
     /// space is freed only when the entries before them are released.
     pub(crate) fn bytes(&self) -> usize {
-        usize::try_from(self.end - self.start).unwrap_or(usize::MAX)
+        usize::try_from(self.end_bytes - self.start_bytes).unwrap_or(usize::MAX)
     }
 
     /// Counts bytes of the medium that cannot be used until the entries after them are released.
     pub(crate) fn add_dead(&mut self, bytes: u64) {
-        self.end += bytes;
+        self.end_bytes += bytes;
     }
 
     /// The number of entries up to an op.
@@ -70,7 +70,7 @@ impl Log {
 
     /// The size of the entries after one op up to another, in bytes.
     pub(crate) fn bytes_between(&self, after: u64, upto: u64) -> u64 {
-        let end = |count: usize| count.checked_sub(1).map_or(self.start, |last| self.entries[last].end);
+        let end = |count: usize| count.checked_sub(1).map_or(self.start_bytes, |last| self.entries[last].end_bytes);
         end(self.count_to(upto)).saturating_sub(end(self.count_to(after)))
     }
 
@@ -126,8 +126,8 @@ impl Log {
     /// Appends an entry.
     pub(crate) fn append(&mut self, entry: Arc<Entry>) {
         assert_eq!(entry.previous, self.last(), "a log has no gaps");
-        self.end += entry.size_bytes() as u64;
-        self.entries.push_back(StoredEntry { entry, end: self.end });
+        self.end_bytes += entry.size_bytes() as u64;
+        self.entries.push_back(StoredEntry { entry, end_bytes: self.end_bytes });
     }
 
     /// Adds entries before the first one. The last of them must end at the base.
@@ -135,16 +135,16 @@ impl Log {
         // Sizes are cumulative, so all later ones grow.
         let added_bytes: u64 = entries.iter().map(|entry| entry.size_bytes() as u64).sum();
         for held in &mut self.entries {
-            held.end += added_bytes;
+            held.end_bytes += added_bytes;
         }
-        self.end += added_bytes;
+        self.end_bytes += added_bytes;
 
-        let mut end = self.start + added_bytes;
+        let mut end = self.start_bytes + added_bytes;
         for entry in entries.into_iter().rev() {
             assert_eq!(entry.viewstamp, self.base, "a log has no gaps");
             self.base = entry.previous;
             let size_bytes = entry.size_bytes() as u64;
-            self.entries.push_front(StoredEntry { entry: Arc::new(entry), end });
+            self.entries.push_front(StoredEntry { entry: Arc::new(entry), end_bytes: end });
             end -= size_bytes;
         }
     }
@@ -157,12 +157,12 @@ impl Log {
 
     /// Marks the entries up to this op as not needed, because a snapshot covers them.
     pub(crate) fn release(&mut self, op: u64) {
-        self.released = self.released.max(op);
+        self.released_op = self.released_op.max(op);
     }
 
     /// The last op that is released.
-    pub(crate) fn released(&self) -> u64 {
-        self.released.max(self.base.op)
+    pub(crate) fn released_op(&self) -> u64 {
+        self.released_op.max(self.base.op)
     }
 
     /// Frees released entries until `max_commands` commands are freed or none is left. The last
@@ -170,10 +170,10 @@ impl Log {
     pub(crate) fn drop_released(&mut self, max_commands: usize) {
         let mut commands = 0;
         while commands < max_commands
-            && let Some(held) = self.entries.pop_front_if(|held| held.entry.viewstamp.op <= self.released)
+            && let Some(held) = self.entries.pop_front_if(|held| held.entry.viewstamp.op <= self.released_op)
         {
             self.base = held.entry.viewstamp;
-            self.start = held.end;
+            self.start_bytes = held.end_bytes;
             commands += held.entry.op_count();
         }
     }

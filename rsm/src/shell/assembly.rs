@@ -17,7 +17,7 @@ use super::break_point::BreakPoints;
 use super::catch_up_report::CatchUpReport;
 use super::handle::Ended;
 use super::inbox::{AtOnce, Inbox, Request};
-use super::mirror_thread::{Finish, Waiting};
+use super::mirror_thread::{FinishStore, WaitingMember};
 use super::node::{NodeSettings, StartError};
 use super::repair_thread::{RepairThread, ResetStore};
 use super::replica_thread::{Clock, ReplicaThread, ThreadState};
@@ -47,18 +47,28 @@ pub(super) struct Opened<S> {
     pub(super) contents: Contents,
     pub(super) skipped: SkippedReader,
     /// Replaces a damaged store with an empty one. `None` in the modes that do this when they open the store.
-    pub(super) begin_anew: Option<ResetStore<S>>,
+    pub(super) reset_store: Option<ResetStore<S>>,
     /// In `ring` mode: the log's memory and its mirror.
-    pub(super) pair: Option<(MemoryId, Option<Mirror>)>,
+    pub(super) memory_and_mirror: Option<(MemoryId, Option<Mirror>)>,
     /// In `ring` mode: set if the memory is empty and the mirror has not answered yet.
-    pub(super) lost: Option<(Fetcher, Finish<S>)>,
+    pub(super) mirror_fetch: Option<(Fetcher, FinishStore<S>)>,
 }
 
 impl<S> Opened<S> {
     pub(super) fn whole(name: String, log_bytes: u64, store: S, stored: StoredState) -> Self {
         let contents = Contents::Whole(stored);
         let skipped = SkippedReader::Done;
-        Opened { store, name, inline: true, log_bytes, contents, skipped, begin_anew: None, pair: None, lost: None }
+        Opened {
+            store,
+            name,
+            inline: true,
+            log_bytes,
+            contents,
+            skipped,
+            reset_store: None,
+            memory_and_mirror: None,
+            mirror_fetch: None,
+        }
     }
 }
 
@@ -68,7 +78,7 @@ pub(super) enum Core<S> {
     /// The log is damaged. The replica is created after the repair.
     Repair(Box<Repair>, AnyApplication, ResetStore<S>),
     /// The memory is lost. The replica is created after the wait for the mirror.
-    Waiting(Box<Waiting<S>>),
+    Waiting(Box<WaitingMember<S>>),
 }
 
 impl<S> Core<S> {
@@ -82,21 +92,21 @@ impl<S> Core<S> {
 }
 
 /// What the shell needs to know about the stored state.
-pub(super) struct Found {
+pub(super) struct StoredSummary {
     pub(super) identity: Identity,
     pub(super) cluster: ClusterId,
-    pub(super) entered: u64,
+    pub(super) entered_view: u64,
     pub(super) last: Viewstamp,
 }
 
-impl Found {
+impl StoredSummary {
     pub(super) fn of(stored: &StoredState) -> Self {
         let snapshot = stored.snapshot.as_ref().map(|image| image.viewstamp);
         let logged = stored.entries.last().map(|entry| entry.viewstamp);
-        Found {
+        StoredSummary {
             identity: stored.identity,
             cluster: stored.control.cluster(),
-            entered: stored.control.config.as_ref().map_or(0, |config| config.last.number),
+            entered_view: stored.control.config.as_ref().map_or(0, |config| config.last.number),
             last: logged.or(snapshot).unwrap_or_default(),
         }
     }
@@ -121,7 +131,7 @@ impl ReplicaFactory {
             (Contents::Damaged(damaged), Some(begin_anew)) => {
                 Ok(Core::Repair(Box::new(self.repair(damaged)?), application, begin_anew))
             }
-            (Contents::Damaged(damaged), None) => Err(self.damaged(damaged.ops)),
+            (Contents::Damaged(damaged), None) => Err(self.damaged_error(damaged.lost_ops)),
         }
     }
 
@@ -137,7 +147,7 @@ impl ReplicaFactory {
         let own = members.iter().find(|(id, ..)| *id == settings.member);
         let core_settings = Settings {
             address: own.map_or_else(String::new, |own| own.1.clone()),
-            founding: Bootstrap { name: settings.cluster.clone(), members, mode: settings.durability.to_string() },
+            bootstrap: Bootstrap { name: settings.cluster.clone(), members, mode: settings.durability.to_string() },
             timing: settings.timing,
             snapshot_every_bytes: settings.snapshot_every_bytes,
             log_capacity_bytes: usize::try_from(self.log_bytes).unwrap_or(usize::MAX),
@@ -156,12 +166,12 @@ impl ReplicaFactory {
     }
 
     fn repair(&self, damaged: Damaged) -> Result<Repair, StartError> {
-        let ops = damaged.ops.clone();
+        let ops = damaged.lost_ops.clone();
         let repair = Repair::new(damaged, &self.configured(), self.settings.timing);
-        if repair.has_others() { Ok(repair) } else { Err(self.damaged(ops)) }
+        if repair.has_others() { Ok(repair) } else { Err(self.damaged_error(ops)) }
     }
 
-    fn damaged(&self, ops: String) -> StartError {
+    fn damaged_error(&self, ops: String) -> StartError {
         StartError::Damaged { dir: self.settings.data_dir.clone(), ops }
     }
 }
@@ -197,7 +207,7 @@ pub(super) struct Parts {
     pub(super) status: watch::Sender<Arc<Status>>,
     pub(super) last_primary: watch::Sender<Option<MemberId>>,
     pub(super) break_points: Arc<BreakPoints>,
-    pub(super) began: Instant,
+    pub(super) started_at: Instant,
     pub(super) has_caught_up: Arc<AtomicBool>,
 }
 
@@ -206,12 +216,22 @@ impl Parts {
         self,
         replica: Replica<AnyApplication>,
         writer: Writer<S>,
-        found: &Found,
+        found: &StoredSummary,
     ) -> ReplicaThread<S> {
-        let Parts { clock, tick, requests, inbox, links, status, last_primary, break_points, began, has_caught_up } =
-            self;
+        let Parts {
+            clock,
+            tick,
+            requests,
+            inbox,
+            links,
+            status,
+            last_primary,
+            break_points,
+            started_at: began,
+            has_caught_up,
+        } = self;
         let catch_up = CatchUpReport::new(began, found.last.op, has_caught_up);
-        let state = ThreadState::new(found.entered, found.last);
+        let state = ThreadState::new(found.entered_view, found.last);
         links.revisions().require(replica.machine().needed_revision(replica.parts().1.iter()));
         let ring = None;
         ReplicaThread {
@@ -254,7 +274,7 @@ pub(super) fn repair_and_create_replica<S: RecordStore>(
     let fail = |line: String| inbox.fail(line);
     let repaired = thread.run(repair, store, begin_anew);
     let (store, stored) = repaired.map_err(|error| fail(log_writer::fault_message(&error))).ok()??;
-    let found = Found::of(&stored);
+    let found = StoredSummary::of(&stored);
     let replica = makes.replica(stored, application).map_err(|error| fail(error.to_string())).ok()?;
     let (writer, log_writer) = writer(store, inline, inbox).map_err(|error| fail(error.to_string())).ok()?;
     Some((parts.replica_thread(replica, writer, &found), log_writer))

@@ -11,9 +11,9 @@ use crate::{Message, Record, Status};
 
 /// What is recorded until the member has caught up.
 pub(super) struct CatchUpReport {
-    began: Instant,
+    started_at: Instant,
     /// The last op in the log at startup.
-    had_op: u64,
+    op_at_start: u64,
     /// The last committed op of the first healthy primary that this member heard from.
     target_op: Option<u64>,
     first_ack: Option<Duration>,
@@ -28,8 +28,8 @@ impl CatchUpReport {
     /// For a member that started at `began` with a log that ends at this op.
     pub(super) fn new(began: Instant, had_op: u64, is_over: Arc<AtomicBool>) -> Self {
         CatchUpReport {
-            began,
-            had_op,
+            started_at: began,
+            op_at_start: had_op,
             target_op: None,
             first_ack: None,
             installed_op: 0,
@@ -51,7 +51,7 @@ impl CatchUpReport {
 
     pub(super) fn on_sent(&mut self, message: &Message) {
         if let Message::Ack { .. } = message {
-            self.first_ack.get_or_insert_with(|| self.began.elapsed());
+            self.first_ack.get_or_insert_with(|| self.started_at.elapsed());
         }
     }
 
@@ -67,7 +67,7 @@ impl CatchUpReport {
     }
 
     /// Logs the line once the member has caught up.
-    pub(super) fn look(&mut self, status: &Status) {
+    pub(super) fn log_if_caught_up(&mut self, status: &Status) {
         if self.is_over.load(Ordering::Relaxed) || !self.has_caught_up(status) {
             return;
         }
@@ -76,13 +76,13 @@ impl CatchUpReport {
             member = status.identity.member.0,
             view = status.view.as_ref().map_or(0, |view| view.number),
             primary = status.is_primary,
-            had_op = self.had_op,
+            had_op = self.op_at_start,
             installed_op = self.installed_op,
             installed_bytes = self.installed_bytes,
             appended_entries = self.appended_entries,
             executed_op = status.executed_op,
             first_ack_ms = self.first_ack.map(milliseconds),
-            elapsed_ms = milliseconds(self.began.elapsed()),
+            elapsed_ms = milliseconds(self.started_at.elapsed()),
             "caught up",
         );
     }

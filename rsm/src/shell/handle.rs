@@ -69,8 +69,8 @@ pub struct Replies(Outcome<Vec<CommandResult>>, usize);
 
 #[derive(Debug)]
 enum Outcome<T> {
-    Refused(Rejection),
-    Waits(oneshot::Receiver<T>),
+    Rejected(Rejection),
+    Pending(oneshot::Receiver<T>),
 }
 
 impl Handle {
@@ -78,7 +78,7 @@ impl Handle {
     pub fn submit(&self, command: Vec<u8>, urgent: bool) -> Reply {
         let (reply, answer) = oneshot::channel();
         let refused = self.shared.inbox.submit(Request::Submit { command, urgent, reply });
-        Reply(refused.map_or_else(Outcome::Refused, |()| Outcome::Waits(answer)))
+        Reply(refused.map_or_else(Outcome::Rejected, |()| Outcome::Pending(answer)))
     }
 
     /// Submits up to 4096 commands together. If there are more, all of them are rejected as busy. They are executed in
@@ -94,7 +94,7 @@ impl Handle {
             1..=SUBMIT_ALL_MAX_COMMANDS => self.shared.inbox.submit(Request::SubmitAll { commands, reply }),
             _ => Err(Rejection::Busy),
         };
-        Replies(refused.map_or_else(Outcome::Refused, |()| Outcome::Waits(answers)), count)
+        Replies(refused.map_or_else(Outcome::Rejected, |()| Outcome::Pending(answers)), count)
     }
 
     /// Runs a short function on the application, on the calling thread if the replica is free and otherwise on the
@@ -179,7 +179,7 @@ impl Handle {
             snapshots: counts.snapshots(),
             views: view.saturating_sub(self.shared.first_view),
             dropped_messages: self.dropped_messages(),
-            broken_peers: self.broken_peers(),
+            peer_protocol_errors: self.broken_peers(),
         }
     }
 
@@ -379,8 +379,8 @@ impl std::fmt::Debug for Handle {
 impl<T: Unpin> Outcome<T> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<T, Rejection>> {
         match self {
-            Outcome::Refused(rejection) => Poll::Ready(Err(rejection.clone())),
-            Outcome::Waits(answer) => Pin::new(answer).poll(cx).map(|answer| answer.map_err(|_| Rejection::Unknown)),
+            Outcome::Rejected(rejection) => Poll::Ready(Err(rejection.clone())),
+            Outcome::Pending(answer) => Pin::new(answer).poll(cx).map(|answer| answer.map_err(|_| Rejection::Unknown)),
         }
     }
 }

@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::any_application::AnyApplication;
-use super::assembly::{Found, Parts, Ready, ReplicaFactory, writer};
+use super::assembly::{Parts, Ready, ReplicaFactory, StoredSummary, writer};
 use super::mirroring::RingPart;
 use super::node::StartError;
 use super::repair_thread::RepairThread;
@@ -14,37 +14,37 @@ use super::replica_thread::ReplicaThread;
 use crate::core::repair::Repair;
 use crate::core::ring::mirror_wait::MirrorWait;
 use crate::shell::net::link::LinkContext;
-use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher, RETRY_DELAY};
+use crate::shell::storage::mirror_copy::{FetchResult, Fetcher, RETRY_DELAY, ReceivedCopy};
 use crate::shell::storage::store::RecordStore;
 use crate::{MemberId, MemoryId, Micros, Mirror, Status, StoredState, View};
 
 /// Completes the store after the wait. Also returns its memory and its mirror.
-pub(super) type Finish<S> =
-    fn(S, Option<Copied>, Option<&View>) -> Result<((MemoryId, Option<Mirror>), S, StoredState), StartError>;
+pub(super) type FinishStore<S> =
+    fn(S, Option<ReceivedCopy>, Option<&View>) -> Result<((MemoryId, Option<Mirror>), S, StoredState), StartError>;
 
 /// A member that has lost its memory.
-pub(super) struct Waiting<S> {
+pub(super) struct WaitingMember<S> {
     wait: MirrorWait,
     search: Repair,
     fetcher: Fetcher,
-    finish: Finish<S>,
+    finish: FinishStore<S>,
     application: AnyApplication,
 }
 
-impl<S> Waiting<S> {
+impl<S> WaitingMember<S> {
     pub(super) fn new(
         makes: &ReplicaFactory,
         stored: &StoredState,
-        (fetcher, finish): (Fetcher, Finish<S>),
+        (fetcher, finish): (Fetcher, FinishStore<S>),
         application: AnyApplication,
     ) -> Self {
         let control = stored.control.clone();
         let timing = makes.settings.timing;
-        let waited = Micros::try_from(fetcher.began.elapsed().as_micros()).unwrap_or(Micros::MAX);
+        let waited = Micros::try_from(fetcher.started_at.elapsed().as_micros()).unwrap_or(Micros::MAX);
         let (mut wait, search) =
             MirrorWait::begin(stored.identity, control, &makes.configured(), timing, makes.clock.now());
         wait.add_time_waited(waited);
-        Waiting { wait, search, fetcher, finish, application }
+        WaitingMember { wait, search, fetcher, finish, application }
     }
 
     pub(super) fn status(&self) -> Status {
@@ -57,7 +57,7 @@ impl<S> Waiting<S> {
     }
 }
 
-impl<S: RecordStore> Waiting<S> {
+impl<S: RecordStore> WaitingMember<S> {
     /// Waits, then creates the replica. Returns `None` if the member has to stop.
     pub(super) fn run(
         self,
@@ -68,7 +68,7 @@ impl<S: RecordStore> Waiting<S> {
         runtime: &tokio::runtime::Handle,
         published: watch::Sender<Option<MemberId>>,
     ) -> Option<Ready<S>> {
-        let Waiting { mut wait, mut search, fetcher, finish, mut application } = self;
+        let WaitingMember { mut wait, mut search, fetcher, finish, mut application } = self;
         let mirror = fetcher.mirror.member;
         let (sender, mut results) = mpsc::channel(1);
         let mut task = JoinSet::new();
@@ -80,9 +80,9 @@ impl<S: RecordStore> Waiting<S> {
             RepairThread { clock, tick, requests, inbox, links, context, status, application: &mut application };
         let copied = thread.run_until(&mut search, |search| {
             match results.try_recv() {
-                Ok(Fetched::Copy(copied)) => return Some(Some(copied)),
-                Ok(Fetched::Refused) => wait.on_refusal(),
-                Ok(Fetched::Silent) => wait.on_silence(clock.now()),
+                Ok(FetchResult::Copy(copied)) => return Some(Some(copied)),
+                Ok(FetchResult::Refused) => wait.on_refusal(),
+                Ok(FetchResult::Silent) => wait.on_silence(clock.now()),
                 Err(_) => {}
             }
             wait.gives_up(search).then_some(None)
@@ -94,7 +94,7 @@ impl<S: RecordStore> Waiting<S> {
         let fail = |error: StartError| inbox.fail(error.to_string());
         let (pair, store, stored) = finish(store, copied, search.last_view()).map_err(fail).ok()?;
         *context.identity.lock() = stored.identity;
-        let found = Found::of(&stored);
+        let found = StoredSummary::of(&stored);
         let mut replica = makes.replica(stored, application).map_err(fail).ok()?;
         if let Some(view) = replica.view() {
             links.follow(view);
@@ -106,11 +106,11 @@ impl<S: RecordStore> Waiting<S> {
 }
 
 /// Keeps asking the mirror until it answers. There is no timeout, because the cluster may need the copy.
-async fn keep_asking(mut fetcher: Fetcher, results: mpsc::Sender<Fetched>) {
+async fn keep_asking(mut fetcher: Fetcher, results: mpsc::Sender<FetchResult>) {
     loop {
         tokio::time::sleep(RETRY_DELAY).await;
         let fetched = fetcher.fetch().await;
-        let is_final = !matches!(fetched, Fetched::Silent);
+        let is_final = !matches!(fetched, FetchResult::Silent);
         if results.send(fetched).await.is_err() || is_final {
             return;
         }

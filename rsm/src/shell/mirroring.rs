@@ -95,7 +95,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// Stores the record, sends the messages and sets the bound. Returns whether the replica got a
     /// new bound.
     fn carry_out_ring(&mut self, out: RingOutput) -> bool {
-        let RingOutput { guard, bound, send } = out;
+        let RingOutput { mirror: guard, bound, send } = out;
         if let Some(mirror) = guard {
             match mirror {
                 Some(mirror) => tracing::info!(mirror = mirror.member.0, "this log has a mirror"),

@@ -17,13 +17,13 @@ use wire::{Endpoint, Tls};
 
 use super::any_application::AnyApplication;
 use super::assembly::{
-    Core, Found, Opened, Parts, ReplicaFactory, Supervisor, repair_and_create_replica, spawn, writer,
+    Core, Opened, Parts, ReplicaFactory, StoredSummary, Supervisor, repair_and_create_replica, spawn, writer,
 };
 use super::break_point::{BreakPoint, BreakPoints};
 use super::commit_note;
 use super::handle::{Ended, Handle, Shared};
 use super::inbox::{Ending, Inbox};
-use super::mirror_thread::{Finish, Waiting};
+use super::mirror_thread::{FinishStore, WaitingMember};
 use super::mirroring::RingPart;
 use super::repair_thread::ResetStore;
 use super::replica_thread::{Clock, ReplicaThread};
@@ -238,8 +238,17 @@ impl Node {
                 let begin_anew: ResetStore<nvm_log::Store> =
                     Box::new(move |store, repair| store::begin_anew(&dir, &options, store, repair));
                 let begin_anew = Some(begin_anew);
-                let opened =
-                    Opened { name, inline, log_bytes, store, contents, skipped, begin_anew, pair: None, lost: None };
+                let opened = Opened {
+                    name,
+                    inline,
+                    log_bytes,
+                    store,
+                    contents,
+                    skipped,
+                    reset_store: begin_anew,
+                    memory_and_mirror: None,
+                    mirror_fetch: None,
+                };
                 Node::start_on(opened, began, settings, application, runtime)
             }
             Durability::EpochSs => {
@@ -253,15 +262,19 @@ impl Node {
                 let ring_options =
                     RingOptions { dir: data_dir, memory_dir, log_bytes: *ring_bytes, peers: &peers, tls };
                 let (mut store, stored, fetcher) = RingStore::open(&ring_options, *member)?;
-                let finish: Finish<RingStore> = |store, copied, view| {
-                    store.finish(copied, view).map(|(store, stored)| (store.pair(), store, stored))
+                let finish: FinishStore<RingStore> = |store, copied, view| {
+                    store.finish(copied, view).map(|(store, stored)| (store.memory_and_mirror(), store, stored))
                 };
                 let lost = fetcher.map(|fetcher| (fetcher, finish));
                 let log_bytes = store.log_bytes();
-                let pair = lost.is_none().then(|| store.pair());
+                let pair = lost.is_none().then(|| store.memory_and_mirror());
                 let skipped = store.take_skipped();
-                let opened =
-                    Opened { skipped, pair, lost, ..Opened::whole("shared memory".into(), log_bytes, store, stored) };
+                let opened = Opened {
+                    skipped,
+                    memory_and_mirror: pair,
+                    mirror_fetch: lost,
+                    ..Opened::whole("shared memory".into(), log_bytes, store, stored)
+                };
                 Node::start_on(opened, began, settings, application, runtime)
             }
         }
@@ -279,11 +292,21 @@ impl Node {
         let clock = Clock::start();
         // `inline` means that the store needs no log writer thread. `begin_anew` replaces a store that cannot be
         // repaired. In `ring` mode, `pair` identifies the log's memory and its mirror. `name` describes the back end.
-        let Opened { store, name, inline, log_bytes, contents, skipped, begin_anew, pair, lost } = opened;
+        let Opened {
+            store,
+            name,
+            inline,
+            log_bytes,
+            contents,
+            skipped,
+            reset_store: begin_anew,
+            memory_and_mirror: pair,
+            mirror_fetch: lost,
+        } = opened;
         let tick = settings.timing.tick;
         let is_volatile = settings.durability.is_volatile();
         // Save the store's identity, cluster, last view and log end before the core consumes `contents`.
-        let found = Found::of(contents.stored_state());
+        let found = StoredSummary::of(contents.stored_state());
         // This channel tells the handles which member is the mirror.
         let (mirror_sender, mirror) = watch::channel(None);
         // `makes` holds what is needed to create the replica, either below or later on the replica thread.
@@ -292,7 +315,9 @@ impl Node {
         // This can reject the store's contents, so it comes before any task or thread starts. `lost` is set in `ring`
         // mode if the log's memory is gone and the mirror has not answered yet.
         let core = match lost {
-            Some(lost) => Core::Waiting(Box::new(Waiting::new(&makes, contents.stored_state(), lost, application))),
+            Some(lost) => {
+                Core::Waiting(Box::new(WaitingMember::new(&makes, contents.stored_state(), lost, application)))
+            }
             None => makes.core(contents, application, begin_anew)?,
         };
 
@@ -330,7 +355,7 @@ impl Node {
         // The handles get `shared`. The replica thread gets `parts`, with the other ends of the channels.
         let shared = Shared {
             clock,
-            first_view: found.entered,
+            first_view: found.entered_view,
             durability: name,
             is_inline: inline,
             is_volatile,
@@ -351,7 +376,7 @@ impl Node {
             status: status_sender,
             last_primary: primary_sender,
             break_points,
-            began,
+            started_at: began,
             has_caught_up: Arc::clone(&shared.has_caught_up),
         };
 

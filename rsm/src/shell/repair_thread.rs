@@ -146,7 +146,7 @@ fn log_result(repair: &Repair, began: Instant, what: &'static str) {
         repair.fetched_ops().iter().map(|(member, ops)| format!("{ops} from member {member}")).collect();
     tracing::warn!(
         member = repair.status().identity.member.0,
-        damaged_ops = repair.ops(),
+        damaged_ops = repair.lost_ops(),
         fetched_ops = fetched.join(", "),
         elapsed_ms = began.elapsed().as_secs_f64() * 1e3,
         "{what}"

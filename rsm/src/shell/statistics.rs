@@ -18,7 +18,7 @@ pub struct Statistics {
     /// Messages from other members that were dropped because the queue was full.
     pub dropped_messages: u64,
     /// Connections that were closed because another member violated the protocol.
-    pub broken_peers: u64,
+    pub peer_protocol_errors: u64,
 }
 
 /// Snapshots of this member's state. Each is timed from its first part until everything is durable.

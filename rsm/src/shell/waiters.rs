@@ -21,7 +21,7 @@ pub(super) const SUBMIT_ALL_MAX_COMMANDS: usize = 1 << INDEX_BITS;
 pub(super) struct Waiters {
     waiters: BTreeMap<u64, Waiter>,
     changes: BTreeMap<Tag, oneshot::Sender<ChangeResult>>,
-    last: u64,
+    last_tag: u64,
 }
 
 enum Waiter {
@@ -36,15 +36,15 @@ impl Waiters {
     }
 
     /// Adds a caller with `count` commands, and returns the first one's tag. The other tags follow consecutively.
-    pub(super) fn all(&mut self, count: usize, reply: oneshot::Sender<Vec<CommandResult>>) -> Tag {
+    pub(super) fn add_all(&mut self, count: usize, reply: oneshot::Sender<Vec<CommandResult>>) -> Tag {
         assert!((1..=SUBMIT_ALL_MAX_COMMANDS).contains(&count), "the handle refuses larger groups");
         self.add(Waiter::All { missing: count, answers: vec![Err(Rejection::Unknown); count], reply })
     }
 
     /// Adds a caller with a membership change. Returns the tag.
-    pub(super) fn change(&mut self, reply: oneshot::Sender<ChangeResult>) -> Tag {
-        self.last += 1;
-        let tag = self.last << INDEX_BITS;
+    pub(super) fn add_change(&mut self, reply: oneshot::Sender<ChangeResult>) -> Tag {
+        self.last_tag += 1;
+        let tag = self.last_tag << INDEX_BITS;
         self.changes.insert(tag, reply);
         tag
     }
@@ -77,9 +77,9 @@ impl Waiters {
     }
 
     fn add(&mut self, waiter: Waiter) -> Tag {
-        self.last += 1;
-        self.waiters.insert(self.last, waiter);
-        self.last << INDEX_BITS
+        self.last_tag += 1;
+        self.waiters.insert(self.last_tag, waiter);
+        self.last_tag << INDEX_BITS
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
         let (one, mut one_answer) = oneshot::channel();
         let (all, mut all_answers) = oneshot::channel();
         let first = waiters.add_one(one);
-        let second = waiters.all(2, all);
+        let second = waiters.add_all(2, all);
         waiters.answer(second + 1, Ok(vec![2]));
         assert!(all_answers.try_recv().is_err());
         waiters.answer(first, Err(Rejection::ViewChanging));

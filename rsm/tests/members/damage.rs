@@ -27,7 +27,7 @@ const SUBMIT_INTERVAL: Duration = Duration::from_millis(5);
 struct Load {
     handles: Arc<Mutex<Vec<Handle>>>,
     stop: Arc<AtomicBool>,
-    done: Arc<AtomicUsize>,
+    acknowledged: Arc<AtomicUsize>,
     task: JoinHandle<()>,
 }
 
@@ -49,7 +49,7 @@ impl Load {
                 pace.tick().await;
             }
         });
-        Load { handles, stop, done, task }
+        Load { handles, stop, acknowledged: done, task }
     }
 
     /// Adds a member that may become primary.
@@ -59,9 +59,9 @@ impl Load {
 
     /// Waits until this many more words have been acknowledged.
     async fn wait_for_acks(&self, more: usize) {
-        let until = self.done.load(Ordering::Relaxed) + more;
+        let until = self.acknowledged.load(Ordering::Relaxed) + more;
         let mut look = tokio::time::interval(SUBMIT_INTERVAL);
-        while self.done.load(Ordering::Relaxed) < until {
+        while self.acknowledged.load(Ordering::Relaxed) < until {
             look.tick().await;
         }
     }
@@ -70,7 +70,7 @@ impl Load {
     async fn end(self) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.expect("no panic");
-        self.done.load(Ordering::Relaxed)
+        self.acknowledged.load(Ordering::Relaxed)
     }
 }
 
@@ -90,29 +90,29 @@ async fn submit(handles: &[Handle], word: &str) -> bool {
     false
 }
 
-struct Stage {
+struct Fixture {
     cluster: Cluster,
     dir: tempfile::TempDir,
 }
 
-impl Stage {
+impl Fixture {
     /// Three members that have executed this many words and rarely take snapshots.
-    async fn with_words(words: usize) -> Stage {
+    async fn with_words(words: usize) -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
-        Stage { cluster: Cluster::start(dir.path(), 3).await, dir }.after_executing(words).await
+        Fixture { cluster: Cluster::start(dir.path(), 3).await, dir }.after_executing(words).await
     }
 
     /// Three members that have executed this many words, with a snapshot for each
     /// `snapshot_every_bytes` of log.
-    async fn with(words: usize, snapshot_every_bytes: usize) -> Stage {
+    async fn with(words: usize, snapshot_every_bytes: usize) -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3));
         cluster.snapshot_every_bytes = snapshot_every_bytes;
         cluster.start_all().await;
-        Stage { cluster, dir }.after_executing(words).await
+        Fixture { cluster, dir }.after_executing(words).await
     }
 
-    async fn after_executing(self, words: usize) -> Stage {
+    async fn after_executing(self, words: usize) -> Fixture {
         self.add(1, words).await;
         self.cluster.agree(words).await;
         self
@@ -162,7 +162,7 @@ impl Stage {
 
     /// Damages a stopped backup's store, restarts the backup under load, and checks that all members have all
     /// acknowledged words. Returns the backup's identity before and after.
-    async fn check_survives(mut self, words: usize, damage: impl FnOnce(&Stage, u64)) -> (Identity, Identity) {
+    async fn check_survives(mut self, words: usize, damage: impl FnOnce(&Fixture, u64)) -> (Identity, Identity) {
         let id = self.backup().await;
         let before = self.cluster.handle(id).identity();
         self.cluster.kill(id).await;
@@ -186,7 +186,7 @@ impl Stage {
 }
 
 /// A member's two snapshot files and their ops, newer one first.
-fn snapshots(stage: &Stage, id: u64) -> [(u64, File); 2] {
+fn snapshots(stage: &Fixture, id: u64) -> [(u64, File); 2] {
     let mut found = ["snapshot-a", "snapshot-b"].map(|name| {
         let file = stage.file(id, name);
         let mut op = [0; 8];
@@ -218,8 +218,8 @@ fn corrupt_block(store: &File, at: u64) {
 /// when it starts. Returns the backup's identity before and after.
 fn check_survives_log_damage(words: usize, damage: impl FnOnce(&File, u64)) -> (Identity, Identity) {
     run(async {
-        let stage = Stage::with_words(words).await;
-        let spoil_log = |stage: &Stage, id| {
+        let stage = Fixture::with_words(words).await;
+        let spoil_log = |stage: &Fixture, id| {
             let store = stage.store(id);
             damage(&store, ring_end(&store));
             let outcome = stage.opened(id).outcome;
@@ -265,7 +265,7 @@ fn a_member_without_its_log_starts_as_a_new_incarnation() {
 #[test]
 fn members_with_different_damage_repair_each_other() {
     run(async {
-        let mut stage = Stage::with_words(30).await;
+        let mut stage = Fixture::with_words(30).await;
         for id in 1..=3 {
             stage.cluster.kill(id).await;
         }
@@ -287,7 +287,7 @@ fn members_with_different_damage_repair_each_other() {
 #[test]
 fn a_damaged_store_is_not_discarded_while_its_member_is_needed() {
     run(async {
-        let mut stage = Stage::with_words(10).await;
+        let mut stage = Fixture::with_words(10).await;
         let id = stage.backup().await;
         let before = stage.cluster.handle(id).identity();
         stage.cluster.stop_all().await;
@@ -326,7 +326,7 @@ fn corrupt_tail_and_proofs(store: &File) {
 }
 
 /// The viewstamp in a member's `flushed` or `committed` file.
-fn noted_viewstamp(stage: &Stage, id: u64, name: &str) -> Option<Viewstamp> {
+fn noted_viewstamp(stage: &Fixture, id: u64, name: &str) -> Option<Viewstamp> {
     let bytes = std::fs::read(stage.dir.path().join(id.to_string()).join(name)).ok()?;
     let (_, note): (u64, &[u8]) = postcard::from_bytes(&bytes).ok()?;
     postcard::from_bytes::<(u128, Viewstamp)>(note).ok().map(|(_, entry)| entry)
@@ -335,7 +335,7 @@ fn noted_viewstamp(stage: &Stage, id: u64, name: &str) -> Option<Viewstamp> {
 #[test]
 fn s10_a_damaged_tail_whose_flush_is_noted_forms_no_majority_with_a_lagging_member() {
     run(async {
-        let mut stage = Stage::with_words(3).await;
+        let mut stage = Fixture::with_words(3).await;
         let primary = stage.cluster.primary().await;
         let damaged = primary % 3 + 1;
         let lagging = (primary + 1) % 3 + 1;
@@ -363,7 +363,7 @@ fn s10_a_damaged_tail_whose_flush_is_noted_forms_no_majority_with_a_lagging_memb
 #[test]
 fn s10_a_torn_tail_that_only_the_backups_have_flushed_needs_no_third_member() {
     run(async {
-        let mut stage = Stage::with_words(3).await;
+        let mut stage = Fixture::with_words(3).await;
         let primary = stage.cluster.primary().await;
         let file = stage.dir.path().join(primary.to_string()).join("flushed");
         until("the note of a flush", || noted_viewstamp(&stage, primary, "flushed").is_some()).await;
@@ -388,7 +388,7 @@ fn s10_a_torn_tail_that_only_the_backups_have_flushed_needs_no_third_member() {
 #[test]
 fn the_previous_snapshot_replaces_a_damaged_one() {
     run(async {
-        let stage = Stage::with(100, 32 << 10).await;
+        let stage = Fixture::with(100, 32 << 10).await;
         let (before, after) = stage
             .check_survives(100, |stage, id| {
                 let [(_, newest), (older, _)] = snapshots(stage, id);
@@ -403,7 +403,7 @@ fn the_previous_snapshot_replaces_a_damaged_one() {
 #[test]
 fn a_member_without_snapshots_starts_as_a_new_incarnation() {
     run(async {
-        let stage = Stage::with(100, 32 << 10).await;
+        let stage = Fixture::with(100, 32 << 10).await;
         let (before, after) = stage
             .check_survives(100, |stage, id| {
                 snapshots(stage, id).iter().for_each(|(_, file)| corrupt_block(file, BLOCK))
@@ -416,7 +416,7 @@ fn a_member_without_snapshots_starts_as_a_new_incarnation() {
 #[test]
 fn a_running_member_repairs_its_log() {
     run(async {
-        let mut stage = Stage::with_words(30).await;
+        let mut stage = Fixture::with_words(30).await;
         let id = stage.cluster.primary().await;
         let store = stage.store(id);
         let end = ring_end(&store);
@@ -439,7 +439,7 @@ fn a_running_member_repairs_its_log() {
 #[test]
 fn a_running_member_repairs_its_snapshot() {
     run(async {
-        let stage = Stage::with(100, 32 << 10).await;
+        let stage = Fixture::with(100, 32 << 10).await;
         let id = stage.backup().await;
         let mut spoilt = 0;
         until("the repair of the snapshot", || {

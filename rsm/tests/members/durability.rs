@@ -7,14 +7,14 @@ use rsm::{Backend, Durability, Identity, Node, SlotState, StartError};
 use tempfile::TempDir;
 
 /// A cluster of three with its directories.
-struct Stage {
+struct Fixture {
     cluster: Cluster,
     _dirs: [TempDir; 2],
 }
 
-impl Stage {
+impl Fixture {
     /// `None` if the mode needs shared memory and this host has none.
-    async fn bootstrapped(mode: Durability) -> Option<Stage> {
+    async fn bootstrapped(mode: Durability) -> Option<Fixture> {
         let dir = tempfile::tempdir().expect("a directory");
         let shared = Path::new("/dev/shm");
         let memory = match mode {
@@ -32,7 +32,7 @@ impl Stage {
         cluster.start_all().await;
         assert_eq!(cluster.remember("one").await, 1);
         cluster.agree(1).await;
-        Some(Stage { cluster, _dirs: [dir, memory] })
+        Some(Fixture { cluster, _dirs: [dir, memory] })
     }
 
     fn identity(&self, id: u64) -> Identity {
@@ -62,7 +62,7 @@ impl Stage {
 fn in_every_mode_each_member_may_crash_in_turn() {
     for mode in Durability::ALL {
         run(async {
-            let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
+            let Some(mut stage) = Fixture::bootstrapped(mode).await else { return };
             for (id, words) in (1..=3).zip(2..) {
                 stage.all_in_sync().await;
                 let before = stage.identity(id);
@@ -80,7 +80,7 @@ fn in_every_mode_each_member_may_crash_in_turn() {
 fn every_mode_except_epoch_ss_survives_a_crash_of_all_processes() {
     for mode in [Durability::Nvm, Durability::FullSs, Durability::Ring] {
         run(async {
-            let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
+            let Some(mut stage) = Fixture::bootstrapped(mode).await else { return };
             let before: Vec<_> = (1..=3).map(|id| stage.identity(id)).collect();
             stage.kill_all().await;
             stage.cluster.start_all().await;
@@ -94,7 +94,7 @@ fn every_mode_except_epoch_ss_survives_a_crash_of_all_processes() {
 #[test]
 fn a_quick_rolling_restart_in_epoch_ss_loses_nothing() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(Durability::EpochSs).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(Durability::EpochSs).await else { return };
         for id in 1..=3 {
             stage.cluster.stop(id).await;
             stage.cluster.restart(id).await;
@@ -108,7 +108,7 @@ fn a_quick_rolling_restart_in_epoch_ss_loses_nothing() {
 fn members_that_all_lost_their_memory_do_not_create_a_second_cluster() {
     for mode in [Durability::EpochSs, Durability::Ring] {
         run(async {
-            let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
+            let Some(mut stage) = Fixture::bootstrapped(mode).await else { return };
             let view = status(stage.cluster.handle(1), |status| status.view.is_some()).await.view.clone();
             for id in 1..=3 {
                 stage.kill_with_host(id).await;
@@ -128,7 +128,7 @@ fn members_that_all_lost_their_memory_do_not_create_a_second_cluster() {
 fn a_store_of_one_mode_is_refused_in_another() {
     run(async {
         for (mode, other) in [(Durability::Nvm, Durability::EpochSs), (Durability::EpochSs, Durability::Nvm)] {
-            let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
+            let Some(mut stage) = Fixture::bootstrapped(mode).await else { return };
             if mode.is_volatile() {
                 stage.kill_all().await
             } else {

@@ -8,19 +8,19 @@ use rsm::{Backend, Durability, Identity, MemberId, Node, SlotState, View};
 use tempfile::TempDir;
 
 /// A cluster with its directories.
-struct Stage {
+struct Fixture {
     cluster: Cluster,
     words: usize,
     _dirs: [TempDir; 2],
 }
 
-impl Stage {
+impl Fixture {
     /// A cluster whose members all have mirrors. `None` if this host has no shared memory.
-    async fn bootstrapped(count: u64) -> Option<Stage> {
-        Stage::with_logs_of(count, 16 << 20).await
+    async fn bootstrapped(count: u64) -> Option<Fixture> {
+        Fixture::with_logs_of(count, 16 << 20).await
     }
 
-    async fn with_logs_of(count: u64, log_bytes: u64) -> Option<Stage> {
+    async fn with_logs_of(count: u64, log_bytes: u64) -> Option<Fixture> {
         let shared = Path::new("/dev/shm");
         if !shared.is_dir() {
             test_size::skip("no /dev/shm");
@@ -34,7 +34,7 @@ impl Stage {
         cluster.log_bytes = log_bytes;
         cluster.snapshot_every_bytes = usize::MAX; // as rarely as the log's room allows
         cluster.start_all().await;
-        let mut stage = Stage { cluster, words: 0, _dirs: [dir, memory] };
+        let mut stage = Fixture { cluster, words: 0, _dirs: [dir, memory] };
         stage.check_progress().await;
         stage.wait_until_ring_complete().await;
         Some(stage)
@@ -100,7 +100,7 @@ impl Stage {
 #[test]
 fn after_a_process_crash_a_member_uses_its_own_memory() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         stage.cluster.kill(2).await;
         stage.check_progress().await;
@@ -115,7 +115,7 @@ fn after_a_process_crash_a_member_uses_its_own_memory() {
 #[test]
 fn after_a_host_crash_a_member_is_restored_from_its_mirror() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         for id in [2, 1] {
             stage.kill_with_host(id).await;
@@ -131,7 +131,7 @@ fn after_a_host_crash_a_member_is_restored_from_its_mirror() {
 #[test]
 fn a_crash_of_two_out_of_three_hosts_loses_nothing() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(3).await else { return };
         let before = [stage.identity(1), stage.identity(2), stage.identity(3)];
         stage.kill_with_host(2).await;
         stage.kill_with_host(1).await;
@@ -148,7 +148,7 @@ fn a_crash_of_two_out_of_three_hosts_loses_nothing() {
 #[test]
 fn s14_a_member_waits_for_a_late_mirror_and_refuses_copies_meanwhile() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         stage.kill_with_host(2).await;
         stage.kill_with_host(1).await;
@@ -177,7 +177,7 @@ fn s14_a_member_waits_for_a_late_mirror_and_refuses_copies_meanwhile() {
 #[test]
 fn s14_a_member_stops_waiting_for_a_silent_mirror_when_a_primary_is_active_without_it() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(5).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(5).await else { return };
         let before = stage.identity(3);
         stage.kill_with_host(3).await;
         stage.cluster.kill(2).await;
@@ -190,7 +190,7 @@ fn s14_a_member_stops_waiting_for_a_silent_mirror_when_a_primary_is_active_witho
 #[test]
 fn two_members_of_five_are_restored_at_the_same_time() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(5).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(5).await else { return };
         let before = stage.in_sync().await;
         stage.kill_with_host(2).await;
         stage.kill_with_host(4).await;
@@ -205,7 +205,7 @@ fn two_members_of_five_are_restored_at_the_same_time() {
 #[test]
 fn a_member_is_restored_with_a_snapshot_and_the_log() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(3).await else { return };
         let word = "x".repeat(60 << 10);
         for count in 0..120 {
             stage.words += 1;
@@ -225,7 +225,7 @@ fn a_member_is_restored_with_a_snapshot_and_the_log() {
 #[test]
 fn an_incomplete_memory_is_not_used() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         let memory = stage.cluster.memory_dir.join("2");
         let options = nvm_log::Options { backend: Backend::Shm, ..nvm_log::Options::default() };
@@ -248,7 +248,7 @@ fn an_incomplete_memory_is_not_used() {
 #[test]
 fn a_member_with_less_room_than_its_mirror_starts_as_a_new_incarnation() {
     run(async {
-        let Some(mut stage) = Stage::with_logs_of(3, 32 << 20).await else { return };
+        let Some(mut stage) = Fixture::with_logs_of(3, 32 << 20).await else { return };
         let word = "x".repeat(60 << 10);
         for count in 0..80 {
             stage.words += 1;
@@ -268,7 +268,7 @@ fn a_member_with_less_room_than_its_mirror_starts_as_a_new_incarnation() {
 #[test]
 fn s14_an_outdated_memory_is_refused_unless_the_mirror_replaces_it() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
+        let Some(mut stage) = Fixture::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         let first = stage.cluster.memory_dir.clone();
         stage.move_memories_to(&first.join("second")).await;
@@ -292,8 +292,8 @@ fn s14_an_outdated_memory_is_refused_unless_the_mirror_replaces_it() {
 #[test]
 fn a_directory_with_no_memory_number_accepts_its_memory_and_records_the_number() {
     run(async {
-        let Some(mut stage) = Stage::bootstrapped(3).await else { return };
-        let file = |stage: &Stage, id| stage.cluster.settings(id).data_dir.join("current-memory");
+        let Some(mut stage) = Fixture::bootstrapped(3).await else { return };
+        let file = |stage: &Fixture, id| stage.cluster.settings(id).data_dir.join("current-memory");
         let named = std::fs::read(file(&stage, 1)).expect("it is there");
         for id in 1..=3 {
             stage.cluster.kill(id).await;

@@ -14,14 +14,14 @@ const LOG_OFFSET: u64 = 0x20_0000;
 const WORDS: usize = 30;
 
 /// A single member on a loop device, which has no other member to repair its store from.
-struct Stage {
+struct Fixture {
     cluster: Cluster,
     disk: LoopDisk,
     files: [PathBuf; 3],
 }
 
-impl Stage {
-    async fn start(durability: Durability, snapshot_every_bytes: usize) -> Option<Stage> {
+impl Fixture {
+    async fn start(durability: Durability, snapshot_every_bytes: usize) -> Option<Fixture> {
         let Some(disk) = LoopDisk::mount() else {
             test_size::skip("it needs root, loop devices and e2fsprogs");
             return None;
@@ -34,7 +34,7 @@ impl Stage {
             cluster.remember(&format!("{number:0>2000}")).await;
         }
         let files = Store::files(&disk.root().join("1"));
-        Some(Stage { cluster, disk, files })
+        Some(Fixture { cluster, disk, files })
     }
 
     fn findings(&self) -> u64 {
@@ -64,7 +64,7 @@ impl Stage {
 fn log_corruption_hidden_by_the_page_cache_is_reported_and_repaired() {
     for durability in [Durability::Nvm, Durability::FullSs] {
         run(async {
-            let Some(stage) = Stage::start(durability, usize::MAX).await else { return };
+            let Some(stage) = Fixture::start(durability, usize::MAX).await else { return };
             stage.damage_and_wait_for_finding(&stage.files[0], LOG_OFFSET + 20_000).await;
             stage.wait_for_device(|found| found.frames.len() > WORDS).await;
         });
@@ -75,7 +75,7 @@ fn log_corruption_hidden_by_the_page_cache_is_reported_and_repaired() {
 fn snapshot_corruption_hidden_by_the_page_cache_is_reported_and_repaired() {
     run(async {
         // The words are enough for exactly one snapshot.
-        let Some(stage) = Stage::start(Durability::Nvm, 40_000).await else { return };
+        let Some(stage) = Fixture::start(Durability::Nvm, 40_000).await else { return };
         stage.wait_for_device(|found| found.snapshot.is_some()).await;
         stage.damage_and_wait_for_finding(&stage.files[1], 10_000).await;
         stage.wait_for_device(|found| found.snapshot.is_some()).await;
@@ -86,7 +86,7 @@ fn snapshot_corruption_hidden_by_the_page_cache_is_reported_and_repaired() {
 fn superblock_or_control_record_corruption_hidden_by_the_page_cache_is_reported_and_repaired() {
     for magic in [b"NVM-", b"CTL1"] {
         run(async {
-            let Some(stage) = Stage::start(Durability::Nvm, usize::MAX).await else { return };
+            let Some(stage) = Fixture::start(Durability::Nvm, usize::MAX).await else { return };
             let store = &stage.files[0];
             let offset = stage.disk.read(store).windows(4).position(|bytes| bytes == magic).expect("it is stored");
             stage.damage_and_wait_for_finding(store, offset as u64).await;

@@ -298,7 +298,7 @@ fn a_member_reports_statistics() {
         }
         until("a snapshot", || handle.statistics().snapshots.count > 0).await;
         let statistics = handle.statistics();
-        assert!(statistics.views >= 1 && statistics.broken_peers == 0, "{statistics:?}");
+        assert!(statistics.views >= 1 && statistics.peer_protocol_errors == 0, "{statistics:?}");
         assert!(statistics.snapshots.last_bytes > 10_000, "{statistics:?}");
         assert!(statistics.store.flushes >= 100 && statistics.store.appended_bytes > 100_000, "{statistics:?}");
         assert!(handle.status().log_bytes > 0);

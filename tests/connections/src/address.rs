@@ -26,7 +26,7 @@ pub(crate) enum Address {
 pub(crate) struct Site(pub(crate) Ipv4Addr);
 
 impl Site {
-    pub(crate) fn text(self, address: Address) -> String {
+    pub(crate) fn format_address(self, address: Address) -> String {
         let port = match address {
             Address::Host(host) => HOST_PORTS + host as u16,
             Address::Alias(member) => ALIAS_PORTS + member as u16,

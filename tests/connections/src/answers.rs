@@ -81,7 +81,7 @@ impl Member<'_> {
     /// The forwarding port hides all addresses.
     fn shown_address(&self, host: HostId) -> Option<String> {
         let address = Address::Host(self.cluster.hosts[host].address);
-        (!self.scenario.route.has_proxy()).then(|| self.site.text(address))
+        (!self.scenario.route.has_proxy()).then(|| self.site.format_address(address))
     }
 
     fn status(&self, now: Duration) -> MemberStatus {

@@ -45,7 +45,8 @@ impl Rounds {
         };
         let has_choice = cluster.view.hosts.iter().any(|host| !is_skipped(*host));
 
-        let first_round = || (Random(scenario.luck ^ (client as u64) << 32 ^ u64::from(proxy) << 48), Vec::new());
+        let first_round =
+            || (Random(scenario.jitter_seed ^ (client as u64) << 32 ^ u64::from(proxy) << 48), Vec::new());
         let (random, round) = self.0.entry((client, proxy)).or_insert_with(first_round);
         loop {
             if round.is_empty() {

@@ -19,9 +19,9 @@ pub(crate) struct Cluster {
     /// All hosts, including the replaced ones.
     pub(crate) hosts: Vec<Host>,
     pub(crate) view: View,
-    election: Duration,
+    election_time: Duration,
     /// When the next view begins, if a majority is waiting for one.
-    next_view: Option<Duration>,
+    next_view_at: Option<Duration>,
 }
 
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ impl Host {
     }
 
     /// Whether the host accepts clients and answers their calls.
-    pub(crate) fn answers(&self) -> bool {
+    pub(crate) fn is_answering(&self) -> bool {
         matches!(self.failure, None | Some(Failure::Isolate))
     }
 }
@@ -67,7 +67,8 @@ impl Host {
 impl Cluster {
     pub(crate) fn new(scenario: &Scenario) -> Self {
         let view = View { number: 1, primary: 0, hosts: (0..scenario.members as usize).collect() };
-        let mut cluster = Cluster { hosts: Vec::new(), view, election: scenario.election, next_view: None };
+        let mut cluster =
+            Cluster { hosts: Vec::new(), view, election_time: scenario.election_time, next_view_at: None };
         for member in 1..=scenario.members {
             cluster.add_host(member, cluster.hosts.len());
         }
@@ -153,13 +154,13 @@ impl Cluster {
     }
 
     /// Holds an election if one is due, and lets the members learn what has changed.
-    pub(crate) fn settle(&mut self, now: Duration) {
+    pub(crate) fn advance(&mut self, now: Duration) {
         let is_killed = self.hosts[self.view.primary].failure == Some(Failure::Kill);
         let noticed = now + if is_killed { KILL_DETECTION_DELAY } else { SILENCE_DETECTION_DELAY };
         if self.active_primary().is_some() || !self.has_majority() {
-            self.next_view = None;
-        } else if now >= *self.next_view.get_or_insert(noticed + self.election) {
-            self.next_view = None;
+            self.next_view_at = None;
+        } else if now >= *self.next_view_at.get_or_insert(noticed + self.election_time) {
+            self.next_view_at = None;
             self.elect();
         }
 
@@ -173,13 +174,13 @@ impl Cluster {
                 None | Some(Failure::Isolate) => drop(host.misses_primary_from.get_or_insert(noticed)),
                 Some(_) => {}
             }
-            let is_ready = host.answers() && host.has_primary(now);
+            let is_ready = host.is_answering() && host.has_primary(now);
             host.unready_since = if is_ready { None } else { host.unready_since.or(Some(now)) };
         }
     }
 
     /// The times at which a member's behaviour changes by itself.
     pub(crate) fn timers(&self) -> impl Iterator<Item = Duration> {
-        self.hosts.iter().filter_map(|host| host.misses_primary_from).chain(self.next_view)
+        self.hosts.iter().filter_map(|host| host.misses_primary_from).chain(self.next_view_at)
     }
 }

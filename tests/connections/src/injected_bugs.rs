@@ -15,7 +15,7 @@ const LEAKED_CONNECTIONS: usize = 100;
 /// One holder, one new client, and a cluster without faults.
 fn calm_scenario() -> Scenario {
     Scenario {
-        luck: 1,
+        jitter_seed: 1,
         route: Route::Direct,
         members: 3,
         holders: 1,
@@ -23,8 +23,8 @@ fn calm_scenario() -> Scenario {
         spread: Duration::ZERO,
         caches: false,
         allows_spares: false,
-        scarce: None,
-        election: Duration::from_millis(20),
+        scarce_resource: None,
+        election_time: Duration::from_millis(20),
         steps: Vec::new(),
         newcomers: vec![Duration::from_secs(10)],
         end: Duration::from_secs(30),
@@ -53,7 +53,7 @@ fn stop_reading(from: Duration) -> impl FnMut(&mut Network<'_>, &mut Arrivals) {
 fn leak_connections(wanted: Vec<u64>) -> impl FnMut(&mut Network<'_>, &mut Arrivals) {
     let mut has_leaked = false;
     move |network, _| {
-        if !has_leaked && network.records[HOLDER].opened.is_some() {
+        if !has_leaked && network.records[HOLDER].opened_at.is_some() {
             has_leaked = true;
             for _ in 0..LEAKED_CONNECTIONS {
                 network.dial(HOLDER, Address::Host(0), wanted.clone());
@@ -76,7 +76,7 @@ fn a_holder_that_does_not_follow_a_failover_is_caught() {
 
 #[test]
 fn a_holder_that_leaves_no_descriptor_for_a_new_client_is_caught() {
-    let scenario = Scenario { scarce: Some(Resource::Descriptors), ..calm_scenario() };
+    let scenario = Scenario { scarce_resource: Some(Resource::Descriptors), ..calm_scenario() };
     assert_caught(&scenario, leak_connections(Vec::new()), "a new client has not got in");
 }
 

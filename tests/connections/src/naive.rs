@@ -19,10 +19,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(crate) struct Naive {
+pub(crate) struct NaiveClient {
     id: ClientId,
     /// This client's fraction of the spread and of the status interval, from 0 to 1.
-    lot: f64,
+    jitter_fraction: f64,
     /// The next address to dial comes first.
     addresses: Vec<Address>,
     pub(crate) session: Option<Opened>,
@@ -43,10 +43,19 @@ pub(crate) struct Connection {
     next_status: Option<Duration>,
 }
 
-impl Naive {
+impl NaiveClient {
     pub(crate) fn new(id: ClientId, lot: f64, addresses: Vec<Address>, start: Duration) -> Self {
         let deadline = Some(start);
-        Naive { id, lot, addresses, session: None, connection: None, deadline, next_renewal: start, is_renewing: false }
+        NaiveClient {
+            id,
+            jitter_fraction: lot,
+            addresses,
+            session: None,
+            connection: None,
+            deadline,
+            next_renewal: start,
+            is_renewing: false,
+        }
     }
 
     pub(crate) fn next_time(&self) -> Option<Duration> {
@@ -58,7 +67,7 @@ impl Naive {
         let now = network.now;
         let lease = network.scenario.lease;
         if self.deadline.is_some_and(|deadline| now >= deadline) {
-            return if self.connection.is_some() { self.leave(network, None) } else { self.dial(network) };
+            return if self.connection.is_some() { self.disconnect(network, None) } else { self.dial(network) };
         }
         let (Some(session), Some(Connection { line, next_status: Some(next_status), .. })) =
             (self.session, &mut self.connection)
@@ -84,9 +93,9 @@ impl Naive {
             Arrival::Connected => {}
             Arrival::Welcome { member } => {
                 connection.member = member;
-                network.call(line, 0, self.greeting());
+                network.call(line, 0, self.first_request());
             }
-            Arrival::End => self.leave(network, None),
+            Arrival::End => self.disconnect(network, None),
             Arrival::Answer(_, response) => self.on_answer(network, line, *response),
         }
     }
@@ -95,11 +104,11 @@ impl Naive {
         match response {
             Response::Open(Ok(opened)) => {
                 self.session = Some(opened);
-                network.call(line, 0, self.greeting());
+                network.call(line, 0, self.first_request());
             }
             Response::Attach(Ok(_)) => {
                 self.deadline = None;
-                let next_status = Some(network.now + STATUS_INTERVAL.mul_f64(self.lot));
+                let next_status = Some(network.now + STATUS_INTERVAL.mul_f64(self.jitter_fraction));
                 self.connection = self.connection.map(|connection| Connection { next_status, ..connection });
                 network.call(line, 0, Request::Status {});
                 if self.is_renewing {
@@ -118,7 +127,7 @@ impl Naive {
             | Response::RenewWaits(Err(refusal))
             | Response::FetchMail(Err(refusal)) => {
                 let hint = if let Refusal::NotPrimary { hint } = refusal { hint } else { None };
-                self.leave(network, hint.as_deref().map(Address::parse));
+                self.disconnect(network, hint.as_deref().map(Address::parse));
             }
             other => panic!("it has not asked for {other:?}"),
         }
@@ -137,7 +146,7 @@ impl Naive {
         self.addresses.rotate_left(position.map_or(0, |position| position + 1));
     }
 
-    fn greeting(&self) -> Request {
+    fn first_request(&self) -> Request {
         match self.session {
             Some(Opened { session, .. }) => Request::Attach { proofs: vec![SessionProof { session, nonce: 1 }] },
             None => {
@@ -159,12 +168,12 @@ impl Naive {
         self.deadline = Some(network.now + ATTEMPT_TIMEOUT + network.scenario.spread);
     }
 
-    fn leave(&mut self, network: &mut Network<'_>, hint: Option<Address>) {
+    fn disconnect(&mut self, network: &mut Network<'_>, hint: Option<Address>) {
         let left = self.connection.take().expect("it has a connection");
         network.close(left.line);
         match hint {
             Some(address) => self.dial_at(network, address),
-            None => self.deadline = Some(network.now + PAUSE + network.scenario.spread.mul_f64(self.lot)),
+            None => self.deadline = Some(network.now + PAUSE + network.scenario.spread.mul_f64(self.jitter_fraction)),
         }
     }
 }

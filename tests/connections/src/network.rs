@@ -37,7 +37,7 @@ pub(crate) enum Arrival {
 /// How a client has fared.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Record {
-    pub(crate) opened: Option<Duration>,
+    pub(crate) opened_at: Option<Duration>,
     /// When the last acknowledged renewal, or the request that opened the session, was sent.
     lease_began: Duration,
     /// The maximum age that the client's lease has reached, and when that lease started.
@@ -68,9 +68,9 @@ pub(crate) struct Network<'a> {
 struct Line {
     client: ClientId,
     address: Address,
-    wanted: Vec<u64>,
-    dialled: Duration,
-    stage: ConnectionState,
+    wanted_members: Vec<u64>,
+    dialled_at: Duration,
+    state: ConnectionState,
     /// The hosts that the connection has reached, each with its run number. If there are two, the first is forwarding.
     path: Vec<(HostId, u32)>,
     /// Each unanswered call, with its id and the time at which it was sent.
@@ -127,9 +127,9 @@ impl<'a> Network<'a> {
         let line = Line {
             client,
             address,
-            wanted,
-            dialled: self.now,
-            stage: if can_connect { ConnectionState::Connecting } else { ConnectionState::Failed },
+            wanted_members: wanted,
+            dialled_at: self.now,
+            state: if can_connect { ConnectionState::Connecting } else { ConnectionState::Failed },
             path: Vec::new(),
             calls: Vec::new(),
             is_dropped: false,
@@ -141,7 +141,7 @@ impl<'a> Network<'a> {
     }
 
     fn sockets(&self) -> impl Iterator<Item = &Line> {
-        self.lines.values().filter(|line| !line.is_closed && line.stage != ConnectionState::Failed)
+        self.lines.values().filter(|line| !line.is_closed && line.state != ConnectionState::Failed)
     }
 
     /// How many more descriptors the clients' process can open before it reaches half of its limit.
@@ -174,7 +174,7 @@ impl<'a> Network<'a> {
         let step = self.scenario.steps.get(self.steps_done).map(|(time, _)| *time);
         let mut times: Vec<Duration> = self.cluster.timers().chain(step).collect();
         for line in self.lines.values() {
-            times.push(line.dialled + ROUND_TRIP);
+            times.push(line.dialled_at + ROUND_TRIP);
             if let Some(member) = self.member_of(line) {
                 let due =
                     |(_, request, sent): &(_, _, Duration)| member.answer_time(request, *sent + ROUND_TRIP, self.now);
@@ -191,8 +191,8 @@ impl<'a> Network<'a> {
             self.steps_done += 1;
             self.carry_out(step);
         }
-        self.cluster.settle(now);
-        for record in self.records.iter_mut().filter(|record| record.opened.is_some()) {
+        self.cluster.advance(now);
+        for record in self.records.iter_mut().filter(|record| record.opened_at.is_some()) {
             if now - record.lease_began > record.longest_age {
                 record.longest_age = now - record.lease_began;
                 record.oldest_lease_began = record.lease_began;
@@ -215,7 +215,7 @@ impl<'a> Network<'a> {
         }
         self.cluster.carry_out(step);
         let Step::Drop { is_behind_proxy, only_idle } = step else { return };
-        for line in self.lines.values_mut().filter(|line| line.stage == ConnectionState::Open && !line.is_dropped) {
+        for line in self.lines.values_mut().filter(|line| line.state == ConnectionState::Open && !line.is_dropped) {
             let is_idle = line.path.last().is_some_and(|(host, _)| *host != self.cluster.view.primary);
             line.is_dropped = is_idle || !only_idle;
             line.is_dropped_behind_proxy = line.is_dropped && is_behind_proxy;
@@ -228,23 +228,23 @@ impl<'a> Network<'a> {
         if line.is_closed {
             return if self.keeps_slot(line) { Ok(()) } else { Err(Closed) };
         }
-        if line.is_dropped || self.now < line.dialled + ROUND_TRIP {
+        if line.is_dropped || self.now < line.dialled_at + ROUND_TRIP {
             return Ok(());
         }
-        if line.stage == ConnectionState::Failed {
+        if line.state == ConnectionState::Failed {
             return Err(Closed);
         }
-        if line.stage == ConnectionState::Connecting {
+        if line.state == ConnectionState::Connecting {
             self.connect(id, line)?;
         }
-        if line.stage == ConnectionState::Queued {
+        if line.state == ConnectionState::Queued {
             self.pass_proxy(line)?;
         }
         self.check_path(line)?;
-        if line.stage == ConnectionState::Hello {
+        if line.state == ConnectionState::Hello {
             self.greet(id, line)?;
         }
-        if line.stage == ConnectionState::Open && self.can_reach_member(line) {
+        if line.state == ConnectionState::Open && self.can_reach_member(line) {
             self.answer_calls(id, line);
         }
         Ok(())
@@ -271,7 +271,7 @@ impl<'a> Network<'a> {
         match host {
             Some(host) if self.cluster.hosts[host].failure == Some(Failure::PowerOff) => return Ok(()),
             Some(host) => self.reach(line, host)?,
-            None => line.stage = ConnectionState::Queued,
+            None => line.state = ConnectionState::Queued,
         }
         self.deliver(id, line, Arrival::Connected);
         Ok(())
@@ -279,7 +279,7 @@ impl<'a> Network<'a> {
 
     fn pass_proxy(&mut self, line: &mut Line) -> Result<(), Closed> {
         let taken =
-            self.lines.values().filter(|other| other.address == line.address && other.stage > ConnectionState::Queued);
+            self.lines.values().filter(|other| other.address == line.address && other.state > ConnectionState::Queued);
         if taken.count() < self.scenario.limit(Resource::Slots) {
             let Address::Proxy(proxy) = line.address else { unreachable!("only a proxy has a queue") };
             let host = self.rounds.choose(self.scenario, &self.cluster, (line.client, proxy), self.now);
@@ -295,9 +295,9 @@ impl<'a> Network<'a> {
         if self.cluster.hosts[host].failure == Some(Failure::Kill) {
             return Err(Closed);
         }
-        self.records[line.client].dials += u32::from(line.wanted.is_empty() && line.path.is_empty());
+        self.records[line.client].dials += u32::from(line.wanted_members.is_empty() && line.path.is_empty());
         line.path.push((host, self.cluster.hosts[host].run));
-        line.stage = ConnectionState::Hello;
+        line.state = ConnectionState::Hello;
         Ok(())
     }
 
@@ -319,7 +319,7 @@ impl<'a> Network<'a> {
     fn can_reach_member(&self, line: &Line) -> bool {
         let hosts = &self.cluster.hosts;
         match line.path[..] {
-            [(host, _)] => hosts[host].answers(),
+            [(host, _)] => hosts[host].is_answering(),
             [(entry, _), (primary, _)] => {
                 matches!(hosts[entry].failure, None | Some(Failure::Stuck)) && hosts[primary].failure.is_none()
             }
@@ -334,9 +334,9 @@ impl<'a> Network<'a> {
             && host.is_reading_sockets()
         {
             let primary = host.view.primary;
-            if !line.wanted.is_empty() {
+            if !line.wanted_members.is_empty() {
                 let is_allowed = !is_forwarding_port || self.scenario.allows_spares;
-                if !is_allowed || !line.wanted.contains(&host.member) {
+                if !is_allowed || !line.wanted_members.contains(&host.member) {
                     return Err(Closed);
                 }
             } else if is_forwarding_port && host.has_primary(self.now) && primary != entry {
@@ -345,7 +345,7 @@ impl<'a> Network<'a> {
             }
         }
         if self.can_reach_member(line) {
-            line.stage = ConnectionState::Open;
+            line.state = ConnectionState::Open;
             let (host, _) = line.path[line.path.len() - 1];
             self.deliver(id, line, Arrival::Welcome { member: self.cluster.hosts[host].member });
         }
@@ -370,7 +370,7 @@ impl<'a> Network<'a> {
         for (call, response, sent) in answers {
             if matches!(response, Response::Open(Ok(_)) | Response::OpenWith(Ok(_)) | Response::RenewWaits(Ok(_))) {
                 let record = &mut self.records[line.client];
-                record.opened.get_or_insert(now);
+                record.opened_at.get_or_insert(now);
                 record.lease_began = record.lease_began.max(sent);
             }
             self.deliver(id, line, Arrival::Answer(call, Box::new(response)));

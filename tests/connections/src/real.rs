@@ -21,7 +21,7 @@ use crate::network::{Arrival, ClientId, LineId, Network};
 const ON_SPARE: u64 = 0;
 const ON_CURRENT: u64 = 1;
 
-pub(crate) struct Real {
+pub(crate) struct RealClient {
     id: ClientId,
     client: SimulatedClient,
     current: Option<LineId>,
@@ -45,10 +45,10 @@ fn clocks(network: &Network<'_>) -> Clocks {
     Clocks { boot_ns: ns, real_ns: ns }
 }
 
-impl Real {
+impl RealClient {
     /// Takes over a session that has just been opened on this connection.
     pub(crate) fn new(id: ClientId, lot: f64, network: &Network<'_>, opened: Opened, connection: Connection) -> Self {
-        let endpoint = |address| Endpoint::Tcp(network.site.text(address));
+        let endpoint = |address| Endpoint::Tcp(network.site.format_address(address));
         let configured = Address::configured(network.scenario).into_iter().map(endpoint).collect();
         let addresses = Addresses::new(configured).expect("each route has an address");
         let allows_spares = network.scenario.allows_spares;
@@ -62,7 +62,16 @@ impl Real {
         let acquire = network.scenario.caches.then(|| client.acquire(&name, Mode::Exclusive));
         let spares = BTreeMap::new();
         let dials = BTreeMap::new();
-        Real { id, client, current: Some(connection.line), spares, dials, batch: None, acquire, is_fetching: false }
+        RealClient {
+            id,
+            client,
+            current: Some(connection.line),
+            spares,
+            dials,
+            batch: None,
+            acquire,
+            is_fetching: false,
+        }
     }
 
     pub(crate) fn next_time(&self) -> Option<Duration> {

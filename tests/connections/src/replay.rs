@@ -40,7 +40,7 @@ type SocketId = (Address, u64);
 
 /// Whether a driver can replay the scenario. A driver runs a single client and cannot limit its file descriptors.
 pub(crate) fn is_replayable(scenario: &Scenario) -> bool {
-    scenario.holders == 1 && scenario.scarce != Some(Resource::Descriptors)
+    scenario.holders == 1 && scenario.scarce_resource != Some(Resource::Descriptors)
 }
 
 #[expect(clippy::disallowed_methods, reason = "a replay runs in real time")]
@@ -48,7 +48,7 @@ pub(crate) async fn replay(scenario: &Scenario, driver: &Path, site: Site, trace
     let (sender, mut actions) = unbounded_channel();
     let mut listeners = JoinSet::new();
     for address in Address::all(scenario) {
-        let listener = Listener::bind(&Endpoint::Tcp(site.text(address))).await.map_err(io::Error::other)?;
+        let listener = Listener::bind(&Endpoint::Tcp(site.format_address(address))).await.map_err(io::Error::other)?;
         listeners.spawn(accept(listener, address, scenario.members, scenario.allows_spares, sender.clone()));
     }
     let _driver = start_driver(scenario, driver, site).await?;
@@ -82,7 +82,7 @@ pub(crate) async fn replay(scenario: &Scenario, driver: &Path, site: Site, trace
 
 /// The driver holds a lock until it is dropped.
 async fn start_driver(scenario: &Scenario, driver: &Path, site: Site) -> io::Result<Child> {
-    let endpoints: Vec<String> = Address::configured(scenario).into_iter().map(|it| site.text(it)).collect();
+    let endpoints: Vec<String> = Address::configured(scenario).into_iter().map(|it| site.format_address(it)).collect();
     let mut command = Command::new(driver);
     command.args([endpoints.join(","), "holder".to_owned(), scenario.lease.as_millis().to_string()]);
     command.arg(format!("cache={}", scenario.caches));

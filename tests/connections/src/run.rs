@@ -6,9 +6,9 @@ use std::time::Duration;
 use test_size::Random;
 
 use crate::address::{Address, Site};
-use crate::naive::Naive;
+use crate::naive::NaiveClient;
 use crate::network::{Arrival, ClientId, LineId, Network, Record};
-use crate::real::Real;
+use crate::real::RealClient;
 use crate::scenario::{START_WINDOW, Scenario};
 
 /// Which client the holders use. Newcomers are always naive, because they only test whether the holders leave enough
@@ -22,13 +22,13 @@ pub(crate) enum Kind {
 /// The clients of a run.
 pub(crate) struct Clients {
     kind: Kind,
-    lots: Vec<f64>,
+    jitter_fractions: Vec<f64>,
     all: Vec<Client>,
 }
 
 enum Client {
-    Naive(Box<Naive>),
-    Real(Box<Real>),
+    Naive(Box<NaiveClient>),
+    Real(Box<RealClient>),
     /// A newcomer that has already connected, or a holder outside this process.
     Absent,
 }
@@ -64,13 +64,14 @@ pub(crate) fn run_with_bug(
 
 impl Clients {
     pub(crate) fn new(scenario: &Scenario, kind: Kind) -> Self {
-        let random = &mut Random(!scenario.luck);
+        let random = &mut Random(!scenario.jitter_seed);
         let mut starts: Vec<_> = (0..scenario.holders).map(|_| START_WINDOW.mul_f64(fraction(random))).collect();
         starts.extend(&scenario.newcomers);
         let lots: Vec<f64> = starts.iter().map(|_| fraction(random)).collect();
-        let naive = |(id, start): (usize, Duration)| Naive::new(id, lots[id], Address::configured(scenario), start);
+        let naive =
+            |(id, start): (usize, Duration)| NaiveClient::new(id, lots[id], Address::configured(scenario), start);
         let all = starts.into_iter().enumerate().map(naive).map(|it| Client::Naive(Box::new(it))).collect();
-        Clients { kind, lots, all }
+        Clients { kind, jitter_fractions: lots, all }
     }
 
     pub(crate) fn remove(&mut self, client: ClientId) {
@@ -106,7 +107,13 @@ impl Clients {
                 *client = Client::Absent;
             } else if self.kind == Kind::Real {
                 network.cancel(connection.line, |_| true);
-                *client = Client::Real(Box::new(Real::new(id, self.lots[id], network, session, connection)));
+                *client = Client::Real(Box::new(RealClient::new(
+                    id,
+                    self.jitter_fractions[id],
+                    network,
+                    session,
+                    connection,
+                )));
             }
         }
         client.act(network);

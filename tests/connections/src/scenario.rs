@@ -10,7 +10,7 @@ pub(crate) const START_WINDOW: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
     /// Seeds the remaining random choices: the holders' start times and pauses, and the load balancer's picks.
-    pub(crate) luck: u64,
+    pub(crate) jitter_seed: u64,
     pub(crate) route: Route,
     pub(crate) members: u64,
     pub(crate) holders: usize,
@@ -21,9 +21,9 @@ pub(crate) struct Scenario {
     pub(crate) caches: bool,
     /// The members' `forward-spares` setting.
     pub(crate) allows_spares: bool,
-    pub(crate) scarce: Option<Resource>,
+    pub(crate) scarce_resource: Option<Resource>,
     /// Time from when a primary is suspected until the next one is active.
-    pub(crate) election: Duration,
+    pub(crate) election_time: Duration,
     /// Sorted by time.
     pub(crate) steps: Vec<(Duration, Step)>,
     /// The times at which new clients try to connect.
@@ -120,7 +120,7 @@ impl Scenario {
         // An operator only allows spare connections if the load balancer has room for them.
         let has_room = !matches!(scarce, Some(Resource::Slots | Resource::Ports));
         let mut scenario = Scenario {
-            luck: random.number(),
+            jitter_seed: random.number(),
             route,
             members,
             holders: pick(random, &[1, 2, 4, 8]),
@@ -128,8 +128,8 @@ impl Scenario {
             spread: Duration::from_millis(pick(random, &[0, 0, 0, 125, 1500])),
             caches: random.one_in(8),
             allows_spares: route.has_proxy() && has_room && random.one_in(2),
-            scarce,
-            election: Duration::from_millis(pick(random, &[20, 20, 20, 500, 2000])),
+            scarce_resource: scarce,
+            election_time: Duration::from_millis(pick(random, &[20, 20, 20, 500, 2000])),
             steps: Vec::new(),
             newcomers: Vec::new(),
             end: START_WINDOW,
@@ -208,7 +208,7 @@ impl Scenario {
 
     /// The available amount of this resource: two per holder, plus one for a new client.
     pub(crate) fn limit(&self, resource: Resource) -> usize {
-        if self.scarce == Some(resource) { 2 * self.holders + 1 } else { usize::MAX }
+        if self.scarce_resource == Some(resource) { 2 * self.holders + 1 } else { usize::MAX }
     }
 }
 

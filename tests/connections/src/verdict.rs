@@ -32,7 +32,7 @@ pub(crate) fn is_survivable(scenario: &Scenario) -> bool {
 /// cluster that comes back just before the deadline.
 fn keep_their_locks(scenario: &Scenario, naive: &[Record]) -> bool {
     let longest = deadline(scenario.lease) - scenario.lease / 10;
-    naive[..scenario.holders].iter().all(|holder| holder.opened.is_some() && holder.longest_age <= longest)
+    naive[..scenario.holders].iter().all(|holder| holder.opened_at.is_some() && holder.longest_age <= longest)
 }
 
 /// Returns an error if the real clients fared worse than naive ones do under every draw of luck. Several draws are
@@ -40,7 +40,7 @@ fn keep_their_locks(scenario: &Scenario, naive: &[Record]) -> bool {
 /// next.
 pub(crate) fn judge(scenario: &Scenario, real: &[Record]) -> Result<(), String> {
     let against = |draw: u64| {
-        let redrawn = Scenario { luck: scenario.luck.wrapping_add(draw), ..scenario.clone() };
+        let redrawn = Scenario { jitter_seed: scenario.jitter_seed.wrapping_add(draw), ..scenario.clone() };
         compare(scenario, &run(&redrawn, Kind::Naive, false), real)
     };
     let verdict = against(0);
@@ -55,7 +55,7 @@ fn compare(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(),
     for holder in holders.clone() {
         let own = real[holder].longest_age;
         let other = naive[holder].longest_age;
-        if real[holder].opened.is_none() {
+        if real[holder].opened_at.is_none() {
             return Err(format!("holder {holder} has not got in"));
         }
         if own > deadline(scenario.lease) {
@@ -67,7 +67,7 @@ fn compare(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(),
     }
 
     for (client, &start) in (scenario.holders..).zip(&scenario.newcomers) {
-        let enters_within = |records: &[Record], time| records[client].opened.is_some_and(|it| it <= start + time);
+        let enters_within = |records: &[Record], time| records[client].opened_at.is_some_and(|it| it <= start + time);
         if enters_within(naive, NEW_CLIENT_CONNECT_TIME) && !enters_within(real, 2 * NEW_CLIENT_CONNECT_TIME) {
             return Err(format!("a new client has not got in at {start:.2?}"));
         }

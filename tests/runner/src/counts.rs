@@ -18,7 +18,7 @@ pub(crate) struct Counts {
 }
 
 /// Returns `None` if no test framework has printed its results.
-pub(crate) fn reported(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
+pub(crate) fn from_log(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
     harness_counts(log, skips)
         .or_else(|| pytest_counts(log))
         .or_else(|| go_counts(log))

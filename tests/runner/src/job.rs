@@ -23,10 +23,10 @@ pub(crate) struct Job {
     pub(crate) script: String,
     /// The script's `"$@"`.
     pub(crate) arguments: Vec<String>,
-    pub(crate) limit: Duration,
+    pub(crate) time_limit: Duration,
     pub(crate) nice: u8,
     /// The `tests/run` arguments that rerun this job.
-    pub(crate) repeat: Vec<String>,
+    pub(crate) rerun_arguments: Vec<String>,
 }
 
 pub(crate) enum Kind {
@@ -51,7 +51,7 @@ pub(crate) struct JobResult {
     pub(crate) end: EndReason,
     pub(crate) duration: Duration,
     /// The job's CPU time, including all processes that it waited for.
-    pub(crate) cpu: Duration,
+    pub(crate) cpu_time: Duration,
 }
 
 /// Runs a job's command until it exits, exceeds its time limit, or is interrupted by the user.
@@ -91,7 +91,7 @@ pub(crate) fn supervise(
         Some(end) => end,
         None => EndReason::Exited(child.wait()?),
     };
-    Ok(JobResult { end, duration, cpu })
+    Ok(JobResult { end, duration, cpu_time: cpu })
 }
 
 /// Does not reap the child, so its id stays reserved and its CPU time readable.

@@ -22,11 +22,13 @@ impl Outcome {
                 missing_results(log).or_else(|| unmatched_filter(&job.kind, log)).or_else(|| skip_error_in_ci(&skips))
             }
             EndReason::Exited(status) => Some(status.to_string()),
-            EndReason::TimedOut => Some(format!("it exceeded its limit of {}", humantime::format_duration(job.limit))),
+            EndReason::TimedOut => {
+                Some(format!("it exceeded its limit of {}", humantime::format_duration(job.time_limit)))
+            }
             EndReason::Interrupted => Some("interrupted".to_owned()),
         };
 
-        let reported = counts::reported(log, &skips);
+        let reported = counts::from_log(log, &skips);
         let mut counts = reported.unwrap_or_else(|| match job.kind {
             Kind::Script if failure.is_none() && skips.is_empty() => Counts { passed: 1, ..Counts::default() },
             Kind::Script if failure.is_none() => Counts { skipped: 1, ..Counts::default() },

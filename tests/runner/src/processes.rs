@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_millis(10);
 /// The processes of one job.
 pub(crate) struct ProcessTree {
     /// The job's entry in the environment, as `NAME=1`.
-    mark: String,
+    marker_variable: String,
     /// All members found so far. They remain members after their parents exit.
     known: BTreeSet<Identity>,
 }
@@ -36,7 +36,7 @@ impl ProcessTree {
         let name = format!("TEST_JOB_{}_{}", std::process::id(), JOBS.fetch_add(1, Ordering::Relaxed));
         let child = command.env(&name, "1").spawn()?;
         let first = Process::read(Pid::from_child(&child)).map(|process| process.identity());
-        Ok((child, ProcessTree { mark: format!("{name}=1"), known: first.into_iter().collect() }))
+        Ok((child, ProcessTree { marker_variable: format!("{name}=1"), known: first.into_iter().collect() }))
     }
 
     /// Asks all processes to exit, and kills those that remain.
@@ -63,9 +63,9 @@ impl ProcessTree {
     }
 
     fn live_processes(&mut self) -> Vec<Pid> {
-        let (mut members, mut others): (Vec<Process>, Vec<Process>) = Process::all()
-            .into_iter()
-            .partition(|process| self.known.contains(&process.identity()) || process.has_variable(&self.mark));
+        let (mut members, mut others): (Vec<Process>, Vec<Process>) = Process::all().into_iter().partition(|process| {
+            self.known.contains(&process.identity()) || process.has_variable(&self.marker_variable)
+        });
         while let Some(index) = others.iter().position(|other| members.iter().any(|it| it.is_parent_of(other))) {
             members.push(others.swap_remove(index));
         }
@@ -83,7 +83,7 @@ fn send(processes: &[Pid], signal: Signal) {
 
 /// The CPU time of a process, including the children that it has waited for.
 pub(crate) fn cpu_time(id: Pid) -> Duration {
-    Process::read(id).map_or(Duration::ZERO, |process| process.cpu)
+    Process::read(id).map_or(Duration::ZERO, |process| process.cpu_time)
 }
 
 struct Process {
@@ -91,8 +91,8 @@ struct Process {
     parent: i32,
     is_zombie: bool,
     /// Start time in ticks since boot.
-    started: u64,
-    cpu: Duration,
+    start_ticks: u64,
+    cpu_time: Duration,
 }
 
 impl Process {
@@ -116,13 +116,13 @@ impl Process {
             id,
             parent: field(4)?.parse().ok()?,
             is_zombie: field(3)? == "Z",
-            started: field(22)?.parse().ok()?,
-            cpu: TICK * cpu_ticks,
+            start_ticks: field(22)?.parse().ok()?,
+            cpu_time: TICK * cpu_ticks,
         })
     }
 
     fn identity(&self) -> Identity {
-        (self.id.as_raw_nonzero().get(), self.started)
+        (self.id.as_raw_nonzero().get(), self.start_ticks)
     }
 
     fn is_parent_of(&self, other: &Process) -> bool {

@@ -23,7 +23,7 @@ const FAILURE_WORDS: [&str; 8] =
     ["panicked at", "FAILED", "--- FAIL", "DATA RACE", "[ERROR]", "✖", "VIOLATED", "repeat"];
 
 pub(crate) struct Report {
-    started: Instant,
+    started_at: Instant,
     /// The prefix of each rerun command, including the variables that affect the tests.
     command: String,
     entries: Mutex<Vec<Entry>>,
@@ -36,11 +36,11 @@ pub(crate) struct Entry {
     pub(crate) suite: String,
     pub(crate) outcome: Outcome,
     pub(crate) duration: Duration,
-    pub(crate) cpu: Duration,
+    pub(crate) cpu_time: Duration,
     pub(crate) log: Option<PathBuf>,
     pub(crate) output: String,
     /// The `tests/run` arguments that rerun the job.
-    pub(crate) repeat: Vec<String>,
+    pub(crate) rerun_arguments: Vec<String>,
 }
 
 impl Report {
@@ -51,7 +51,7 @@ impl Report {
                 command += &format!("{name}={} ", quote(&value));
             }
         }
-        Report { started: Instant::now(), command: command + "tests/run", entries: Mutex::default() }
+        Report { started_at: Instant::now(), command: command + "tests/run", entries: Mutex::default() }
     }
 
     /// Announces that a job is starting. Test binaries are numerous and mostly quick, so they are reported only when
@@ -111,8 +111,8 @@ impl Report {
             total += entry.outcome.counts;
         }
         let Counts { passed, failed, skipped, ignored } = total;
-        let seconds = self.started.elapsed().as_secs();
-        let cpu_seconds = entries.iter().map(|entry| entry.cpu).sum::<Duration>().as_secs();
+        let seconds = self.started_at.elapsed().as_secs();
+        let cpu_seconds = entries.iter().map(|entry| entry.cpu_time).sum::<Duration>().as_secs();
         print(&format!("\nThe run took {seconds} s, and {cpu_seconds} s of CPU time."));
         if ignored > 0 {
             print(&format!("Tests that are left to longer runs: {ignored}"));
@@ -129,12 +129,12 @@ impl Report {
         if let Some(log) = &entry.log {
             text += &format!("\n  log: {}", log.display());
         }
-        let arguments: Vec<String> = entry.repeat.iter().map(|word| quote(word)).collect();
+        let arguments: Vec<String> = entry.rerun_arguments.iter().map(|word| quote(word)).collect();
         text + &format!("\n  repeat it with: {} {}", self.command, arguments.join(" "))
     }
 
     fn progress(&self, verdict: &str, text: &str) -> String {
-        format!("[{:>5} s] {verdict:<7} {text}", self.started.elapsed().as_secs())
+        format!("[{:>5} s] {verdict:<7} {text}", self.started_at.elapsed().as_secs())
     }
 }
 
@@ -144,7 +144,7 @@ fn durations(entries: &[Entry], label: fn(&Entry) -> &str) -> String {
     for entry in entries {
         let (duration, cpu) = totals.entry(label(entry)).or_default();
         *duration += entry.duration;
-        *cpu += entry.cpu;
+        *cpu += entry.cpu_time;
     }
     let mut sorted = Vec::from_iter(totals);
     sorted.sort_by_key(|&(_, (duration, _))| Reverse(duration));

@@ -127,9 +127,9 @@ impl<'a> Run<'a> {
             kind: Kind::Selection { filters: test_programs::selection_filters(selection) },
             script: format!("{RUST_DEFAULTS}\nexec {} \"$@\"", test_programs::selection_command(selection)),
             arguments: selection.split_whitespace().map(str::to_owned).collect(),
-            limit: self.table.selection_limit,
+            time_limit: self.table.selection_limit,
             nice: 0,
-            repeat: vec![selection.to_owned()],
+            rerun_arguments: vec![selection.to_owned()],
         }
     }
 
@@ -142,9 +142,9 @@ impl<'a> Run<'a> {
                 kind: Kind::Build,
                 script: self.table.builds[name].run.clone(),
                 arguments: Vec::new(),
-                limit: self.table.build_limit,
+                time_limit: self.table.build_limit,
                 nice,
-                repeat: vec![suite.name.clone()],
+                rerun_arguments: vec![suite.name.clone()],
             })
         })
     }
@@ -159,9 +159,9 @@ impl<'a> Run<'a> {
             kind: Kind::Build,
             script: self.with_environment(suite, &build),
             arguments: vec![messages.display().to_string()],
-            limit: self.table.build_limit,
+            time_limit: self.table.build_limit,
             nice,
-            repeat: vec![suite.name.clone()],
+            rerun_arguments: vec![suite.name.clone()],
         };
         if !self.succeeds(&job) {
             return None;
@@ -184,9 +184,9 @@ impl<'a> Run<'a> {
             kind: Kind::Script,
             script: self.with_environment(suite, script),
             arguments: Vec::new(),
-            limit: suite.limit,
+            time_limit: suite.limit,
             nice: suite.nice,
-            repeat,
+            rerun_arguments: repeat,
         }
     }
 
@@ -228,9 +228,9 @@ impl<'a> Run<'a> {
             kind: Kind::Program { filters: if filter.is_empty() { Vec::new() } else { vec![filter.to_owned()] } },
             script: self.with_environment(suite, &format!("{RUST_DEFAULTS}\nexec env -C \"$@\"")),
             arguments,
-            limit: suite.limit,
+            time_limit: suite.limit,
             nice: if is_computing { suite.nice.max(CPU_BOUND_NICENESS) } else { suite.nice },
-            repeat: vec![suite.name.clone(), "--only".to_owned(), label],
+            rerun_arguments: vec![suite.name.clone(), "--only".to_owned(), label],
         })
     }
 
@@ -253,14 +253,18 @@ impl<'a> Run<'a> {
         command.arg(&self.target).arg(self.arguments.seed.to_string()).args(&job.arguments);
 
         let log = self.new_file(&job.name, "log");
-        let mut entry =
-            Entry { name: job.name.clone(), suite: job.suite.clone(), repeat: job.repeat.clone(), ..Entry::default() };
-        match job::supervise(command, job.limit, &log, &self.is_interrupted) {
+        let mut entry = Entry {
+            name: job.name.clone(),
+            suite: job.suite.clone(),
+            rerun_arguments: job.rerun_arguments.clone(),
+            ..Entry::default()
+        };
+        match job::supervise(command, job.time_limit, &log, &self.is_interrupted) {
             Ok(ended) => {
                 entry.output = read_text(&log);
                 entry.outcome = Outcome::of_job(job, &ended.end, &entry.output);
                 entry.duration = ended.duration;
-                entry.cpu = ended.cpu;
+                entry.cpu_time = ended.cpu_time;
                 entry.log = Some(log);
             }
             Err(error) => entry.outcome = Outcome::failed(format!("it cannot run: {error}")),
@@ -276,8 +280,13 @@ impl<'a> Run<'a> {
     /// Reports an outcome that did not come from a job.
     fn report_suite(&self, suite: &Suite, outcome: Outcome) {
         let name = &suite.name;
-        let entry =
-            Entry { name: name.clone(), suite: name.clone(), repeat: vec![name.clone()], outcome, ..Entry::default() };
+        let entry = Entry {
+            name: name.clone(),
+            suite: name.clone(),
+            rerun_arguments: vec![name.clone()],
+            outcome,
+            ..Entry::default()
+        };
         self.report.add(entry, false);
     }
 

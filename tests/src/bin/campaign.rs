@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 use plumeria_tests::campaign::{
-    ClientSettings, Entered, Fault, Ground, KillLoops, Languages, RandomOperator, Report, RoundSettings, enter,
+    ClientSettings, Entered, Fault, KillLoops, Languages, RandomOperator, Report, RoundSettings, Testbed, enter,
     run_calm_client, run_client, run_round,
 };
 use plumeria_tests::lab::has_shared_memory;
@@ -184,7 +184,7 @@ fn main() -> ExitCode {
             }
         };
         tokio::select! {
-            ended = work => program::ended("campaign", ended),
+            ended = work => program::exit_code("campaign", ended),
             _ = interrupt.recv() => report_error("interrupted"),
             _ = terminate.recv() => report_error("asked to stop"),
         }
@@ -208,7 +208,7 @@ impl Common {
             network_threads: Some(0),
             one_address: false,
             only: Vec::new(),
-            time: Duration::ZERO,
+            fault_duration: Duration::ZERO,
             kill_loops: None,
             verbose: self.verbose,
             evidence: self.evidence.clone(),
@@ -233,11 +233,11 @@ async fn kill_loops(flags: &LoopFlags) -> Result<(), String> {
             evidence: first.evidence.join(mode.to_string()),
             ..first.clone()
         };
-        let outcome = run_round(&settings, &Ground::Loopback).await;
+        let outcome = run_round(&settings, &Testbed::Loopback).await;
         match &outcome {
             Ok(report) => println!("{mode}: {report}"),
             Err(violation) => {
-                println!("VIOLATED: {}", violation.what);
+                println!("VIOLATED: {}", violation.description);
                 println!("repeat it with: {}", kill_loops_repeat_command(flags, first.seed, *mode));
                 println!("evidence: {}", violation.evidence.display());
             }
@@ -256,7 +256,7 @@ async fn kill_loops(flags: &LoopFlags) -> Result<(), String> {
     Ok(())
 }
 
-async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Space>) -> Result<(), String> {
+async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::NamespaceFeatures>) -> Result<(), String> {
     let common = arguments.common.settings()?;
     let first = common.seed;
     let missing = common.languages.missing();
@@ -269,11 +269,11 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
         println!("SKIPPED: commands under lockctl (pass --lockctl, or set LOCK_BIN)");
     }
     let ground = match space {
-        None => Ground::Loopback,
-        Some(space) => Ground::in_namespaces(space, first).map_err(|failure| failure.to_string())?,
+        None => Testbed::Loopback,
+        Some(space) => Testbed::in_namespaces(space, first).map_err(|failure| failure.to_string())?,
     };
     // Without namespaces most of the requested faults cannot be injected, so keep the run short.
-    let fell_back = matches!(ground, Ground::Loopback) && !arguments.loopback;
+    let fell_back = matches!(ground, Testbed::Loopback) && !arguments.loopback;
     let minutes = if fell_back { arguments.minutes.min(FALL_BACK_MINUTES) } else { arguments.minutes };
     let until = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
     let mut total = Report::default();
@@ -293,7 +293,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
             network_threads: arguments.network_threads,
             one_address: arguments.one_address,
             only: arguments.only.clone(),
-            time: Duration::from_secs(arguments.round_seconds),
+            fault_duration: Duration::from_secs(arguments.round_seconds),
             ..common.clone()
         };
         match run_round(&settings, &ground).await {
@@ -302,7 +302,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
                 total.add(&report);
             }
             Err(violation) => {
-                println!("VIOLATED: {}", violation.what);
+                println!("VIOLATED: {}", violation.description);
                 println!("repeat it with: {}", repeat_command(arguments, &settings));
                 println!("evidence: {}", violation.evidence.display());
                 return Err("a round failed".into());

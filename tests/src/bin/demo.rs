@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
-use plumeria_tests::lab::{demo, last_words};
+use plumeria_tests::lab::{demo, log_tail};
 use plumeria_tests::program;
 
 /// Shows one part of the design and checks the result.
@@ -20,13 +20,13 @@ enum Part {
 }
 
 fn main() -> ExitCode {
-    program::ended("demo", run(Arguments::parse().part))
+    program::exit_code("demo", run(Arguments::parse().part))
 }
 
 fn run(part: Part) -> Result<(), String> {
     let server = program::server(None)?;
     let runtime = program::runtime()?;
-    let outcome = runtime.block_on(program::interruptible(async {
+    let outcome = runtime.block_on(program::run_interruptibly(async {
         match part {
             Part::Caching => demo::caching(&server).await,
             Part::Failover => demo::failover(&server).await,
@@ -34,7 +34,7 @@ fn run(part: Part) -> Result<(), String> {
         }
     }));
     // Print the failure last, because that is where the reader looks first.
-    outcome.inspect_err(|_| eprintln!("{}", last_words())).map_err(|failure| failure.to_string())?;
+    outcome.inspect_err(|_| eprintln!("{}", log_tail())).map_err(|failure| failure.to_string())?;
     println!("\nall checks passed");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use lock_client::{LockClient, Mode};
-use plumeria_tests::lab::{Checked, LOCK_TESTS, LockTestSettings, Storm, StormSettings, monotonic, run_lock_test};
+use plumeria_tests::lab::{Checked, LOCK_TESTS, LockTestSettings, Storm, StormSettings, monotonic_time, run_lock_test};
 use plumeria_tests::program;
 
 /// Interval between the lines that `--hold` prints.
@@ -43,13 +43,13 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let obeyed = program::runtime().and_then(|runtime| {
-        let obeyed = runtime.block_on(obey(&arguments));
+        let obeyed = runtime.block_on(run(&arguments));
         obeyed.map_err(|failure| failure.to_string())
     });
-    program::ended("lock-tester", obeyed)
+    program::exit_code("lock-tester", obeyed)
 }
 
-async fn obey(arguments: &Arguments) -> Checked<()> {
+async fn run(arguments: &Arguments) -> Checked<()> {
     let lease = Duration::from_millis(arguments.lease_ms);
     if let Some(name) = &arguments.hold {
         return hold(arguments, name, lease).await;
@@ -60,7 +60,7 @@ async fn obey(arguments: &Arguments) -> Checked<()> {
         storm.measure_from_now();
         for _ in 0..seconds {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            storm.progress(1).await?;
+            storm.wait_for_grants(1).await?;
         }
         let report = storm.stop().await?;
         println!("load: {} locks granted, longest time without a grant {:?}", report.grants, report.longest_gap);
@@ -69,7 +69,7 @@ async fn obey(arguments: &Arguments) -> Checked<()> {
     let settings = LockTestSettings {
         endpoints: endpoints(arguments),
         rounds: arguments.rounds,
-        hold: Duration::from_millis(arguments.hold_ms),
+        hold_time: Duration::from_millis(arguments.hold_ms),
         lease,
     };
     for (number, name) in LOCK_TESTS {
@@ -92,7 +92,7 @@ async fn hold(arguments: &Arguments, name: &str, lease: Duration) -> Checked<()>
     println!("token {}", guard.token());
     loop {
         // Read the clock first, so that the printed time is never later than the true one.
-        let now = monotonic();
+        let now = monotonic_time();
         println!("until {}", (now + guard.valid_for()).as_nanos());
         tokio::time::sleep(HOLDER_TICK).await;
     }

@@ -119,10 +119,14 @@ fn main() -> ExitCode {
 }
 
 fn quorums(most: usize) -> ExitCode {
-    use plumeria_tests::model::{Without, check_quorums};
-    for without in
-        [Without::Nothing, Without::CommittedBarrier, Without::BarrierHeld, Without::InSyncAcks, Without::VotersOnly]
-    {
+    use plumeria_tests::model::{BrokenRule, check_quorums};
+    for without in [
+        BrokenRule::Nothing,
+        BrokenRule::CommittedBarrier,
+        BrokenRule::BarrierHeld,
+        BrokenRule::InSyncAcks,
+        BrokenRule::VotersOnly,
+    ] {
         let found = check_quorums(3.min(most), most, without);
         println!("without {without:?}: {} rows, {} successions", found.rows, found.successions);
         for line in found.violation.into_iter().flatten() {

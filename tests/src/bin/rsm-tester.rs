@@ -52,10 +52,10 @@ fn main() -> ExitCode {
                 drop(std::io::stdout().flush());
                 let verdict = scenario.run_interruptibly(&programs, *way);
                 let outcome = if verdict.failure.is_none() { "ok" } else { "FAILED" };
-                println!("{outcome:<6} {:.1} s", verdict.took.as_secs_f64());
+                println!("{outcome:<6} {:.1} s", verdict.duration.as_secs_f64());
                 if let Some(failure) = verdict.failure {
                     failed += 1;
-                    println!("   {failure}\n{}", verdict.last_words);
+                    println!("   {failure}\n{}", verdict.log_tails);
                 }
             }
         }
@@ -69,5 +69,5 @@ fn main() -> ExitCode {
 }
 
 fn programs() -> Result<Programs, String> {
-    Ok(Programs { server: program::server(None)?, lock_tester: program::beside("lock-tester")? })
+    Ok(Programs { server: program::server(None)?, lock_tester: program::sibling_binary("lock-tester")? })
 }

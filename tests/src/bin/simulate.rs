@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use plumeria_tests::program::ended;
+use plumeria_tests::program::exit_code;
 use plumeria_tests::simulator::{
     Counters, Durability, InjectedBug, Options, Outcome, Scenario, Violation, Workload, branch_seeds,
     injected_bug_seeds, mutants, report, run,
@@ -85,11 +85,11 @@ fn main() -> ExitCode {
         println!("first seed {}", arguments.first);
     }
     if arguments.mutants {
-        return table(arguments.starts.max(1), arguments.max_seeds);
+        return print_detection_table(arguments.starts.max(1), arguments.max_seeds);
     }
     if let Some(dir) = &arguments.write_test_seeds {
         let written = write_test_seeds(dir, arguments.max_seeds);
-        return ended("simulate", written.map_err(|error| format!("{}: {error}", dir.display())));
+        return exit_code("simulate", written.map_err(|error| format!("{}: {error}", dir.display())));
     }
     let bug = arguments.mutant.as_deref().and_then(InjectedBug::named);
     if let Some(name) = &arguments.mutant
@@ -113,7 +113,7 @@ fn main() -> ExitCode {
     };
     match (arguments.trace, bug) {
         (Some(seed), _) => print_trace(seed, &options),
-        (None, Some(bug)) => catch(&bug, arguments.first, arguments.max_seeds, &options),
+        (None, Some(bug)) => catch_bug(&bug, arguments.first, arguments.max_seeds, &options),
         (None, None) => run_all(&arguments, &options),
     }
 }
@@ -136,14 +136,14 @@ fn write_test_seeds(dir: &Path, max_seeds: u64) -> std::io::Result<()> {
 }
 
 /// Prints how fast each injected bug is caught.
-fn table(starts: u64, max_seeds: u64) -> ExitCode {
+fn print_detection_table(starts: u64, max_seeds: u64) -> ExitCode {
     println!("| injected bug | checker | seeds | seconds | caught as |\n|---|---|---|---|---|");
     let mut escaped = 0;
     for bug in mutants() {
         let name = bug.name;
         let options = bug.options();
         let mut hunts: Vec<_> =
-            (0..starts).map(|start| hunt(&bug, 1 + start * START_STEP, max_seeds, &options)).collect();
+            (0..starts).map(|start| search_for_bug(&bug, 1 + start * START_STEP, max_seeds, &options)).collect();
         hunts.sort_by(|one, other| one.seconds.total_cmp(&other.seconds));
         let median = &hunts[hunts.len() / 2];
         let checker = bug.checker.unwrap_or("any");
@@ -169,7 +169,7 @@ struct SearchResult {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the time to detection is measured")]
-fn hunt(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> SearchResult {
+fn search_for_bug(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> SearchResult {
     let started = Instant::now();
     let seeds = start..start.saturating_add(max_seeds);
     let caught = seeds.map(|seed| run(seed, options)).find(|outcome| bug.is_caught_in(outcome));
@@ -178,8 +178,8 @@ fn hunt(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> Sea
 }
 
 /// Runs seeds until the injected bug is caught.
-fn catch(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> ExitCode {
-    let SearchResult { seeds, seconds, caught } = hunt(bug, start, max_seeds, options);
+fn catch_bug(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> ExitCode {
+    let SearchResult { seeds, seconds, caught } = search_for_bug(bug, start, max_seeds, options);
     match caught {
         Some(outcome) => {
             println!(

@@ -16,10 +16,10 @@ use tokio::task::LocalSet;
 use tokio::time::sleep;
 
 use super::commands::draw_grace;
-use super::diary::{AcquireOptions, Ask, SEMAPHORE, Said, Store, ToClient, Value};
+use super::diary::{AcquireOptions, ClientMessage, SEMAPHORE, Store, StoreRequest, ToClient, Value};
 use super::driver::Driver;
-use super::library::{Granted, Library, Refused, WaitLimits};
-use crate::lab::{client_tls, monotonic};
+use super::library::{CallError, Granted, Library, WaitLimits};
+use crate::lab::{client_tls, monotonic_time};
 use crate::linearizability::locks::{HeldPermit, Start};
 use crate::simulator::dice::{Dice, MILLION};
 
@@ -82,8 +82,8 @@ struct Client {
     settings: ClientSettings,
     is_calm: bool,
     finishing: Cell<bool>,
-    ops: Cell<u64>,
-    asked: RefCell<BTreeMap<u64, oneshot::Sender<Option<Value>>>>,
+    next_op: Cell<u64>,
+    pending_requests: RefCell<BTreeMap<u64, oneshot::Sender<Option<Value>>>>,
 }
 
 /// Runs until the driver asks it to finish or closes its standard input.
@@ -105,8 +105,8 @@ fn run(mut settings: ClientSettings, is_calm: bool) -> std::io::Result<()> {
         settings,
         is_calm,
         finishing: Cell::new(false),
-        ops: Cell::new(0),
-        asked: RefCell::new(BTreeMap::new()),
+        next_op: Cell::new(0),
+        pending_requests: RefCell::new(BTreeMap::new()),
     });
     let (sender, mut messages) = mpsc::unbounded_channel();
     std::thread::Builder::new().name("stdin".into()).spawn(move || {
@@ -135,7 +135,7 @@ fn run(mut settings: ClientSettings, is_calm: bool) -> std::io::Result<()> {
                 driver.finish()?;
             }
         }
-        send_report(&Said::Ended);
+        send_report(&ClientMessage::Ended);
         Ok(())
     })
 }
@@ -156,7 +156,7 @@ impl Client {
         match message {
             ToClient::Finish => self.finishing.set(true),
             ToClient::Store { op, value } => {
-                let asked = self.asked.borrow_mut().remove(&op);
+                let asked = self.pending_requests.borrow_mut().remove(&op);
                 // The user may have been dropped.
                 asked.and_then(|asked| asked.send(value).ok());
             }
@@ -180,7 +180,7 @@ impl Client {
 
     /// Runs all users until the session is lost or the client is asked to finish.
     async fn use_session(&self, library: &impl Library, dice: &mut Dice) {
-        send_report(&Said::Opened { session: library.session() });
+        send_report(&ClientMessage::Opened { session: library.session() });
         let users: &[User] = if self.is_calm { &CALM_USERS } else { &USERS };
         let users = users.iter().copied().chain(self.has_hot_lock().then_some(User::HotLock));
         join_all(users.map(|user| self.run_user(user, library, Dice::new(dice.number())))).await;
@@ -188,7 +188,7 @@ impl Client {
 
     async fn run_user(&self, user: User, library: &impl Library, mut dice: Dice) {
         while !self.finishing.get() {
-            let op = self.ops.replace(self.ops.get() + 1);
+            let op = self.next_op.replace(self.next_op.get() + 1);
             let (used, pause_ms) = match user {
                 User::Locks => {
                     // Some of these acquisitions take a hot lock away from the client that caches it.
@@ -204,9 +204,9 @@ impl Client {
                 User::Jobs => (run_job(library, op, &mut dice).await, (20, 400)),
             };
             match used {
-                Ok(()) | Err(Refused::ForNow(_)) => sleep(Duration::from_millis(dice.spread(pause_ms))).await,
-                Err(Refused::SessionEnded) => return,
-                Err(Refused::Wrongly(why)) => return send_report(&Said::Trouble(why)),
+                Ok(()) | Err(CallError::Transient(_)) => sleep(Duration::from_millis(dice.log_uniform(pause_ms))).await,
+                Err(CallError::SessionEnded) => return,
+                Err(CallError::Violation(why)) => return send_report(&ClientMessage::Trouble(why)),
             }
             if self.is_calm {
                 sleep(CALM_PAUSE).await;
@@ -215,34 +215,36 @@ impl Client {
     }
 
     /// The history needs tokens, so it includes only the last acquisition. The timed store checks the cached ones.
-    async fn use_hot_lock(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
+    async fn use_hot_lock(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), CallError> {
         let lock = self.settings.locks + dice.below(HOT_LOCKS);
         let add_one = async |guard: &LockGuard| {
             let until = now() + guard.valid_for().as_nanos() as u64;
-            let ask = |replace| Ask { op, lock, token: 0, until, store: Store::Timed, replace };
-            if let Some(read) = self.ask(ask(None)).await {
-                self.ask(ask(Some(read))).await;
+            let ask = |replace| StoreRequest { op, lock, token: 0, until, store: Store::Timed, replace };
+            if let Some(read) = self.call_store(ask(None)).await {
+                self.call_store(ask(Some(read))).await;
             }
         };
         let name = format!("campaign/{lock}");
         for _ in (0..HOT_ACQUISITIONS / HOT_CHECK_INTERVAL).take_while(|_| !self.finishing.get()) {
-            send_report(&Said::Heated { cached: library.heat(op, &name, HOT_CHECK_INTERVAL, &add_one).await? });
+            send_report(&ClientMessage::Heated {
+                cached: library.heat(op, &name, HOT_CHECK_INTERVAL, &add_one).await?,
+            });
         }
         self.use_lock(library, op, lock, dice).await
     }
 
-    async fn use_lock<L: Library>(&self, library: &L, op: u64, lock: u64, dice: &mut Dice) -> Result<(), Refused> {
+    async fn use_lock<L: Library>(&self, library: &L, op: u64, lock: u64, dice: &mut Dice) -> Result<(), CallError> {
         let timeout_ms = draw_timeout_ms(dice);
         let options = AcquireOptions { exclusive: dice.chance(MILLION / 4 * 3), timeout_ms };
         let name = format!("campaign/{lock}");
         let mode = if options.exclusive { Mode::Exclusive } else { Mode::Shared };
-        send_report(&Said::Called { op, session: library.session(), at: now(), lock, options });
+        send_report(&ClientMessage::Called { op, session: library.session(), at: now(), lock, options });
         let granted = library.acquire(op, &name, mode, self.limits(timeout_ms, dice)).await;
         let at = now();
         let Granted { hold, token, .. } =
-            granted.inspect_err(|why| send_report(&Said::NotGranted { op, at, why: why.to_string() }))?;
+            granted.inspect_err(|why| send_report(&ClientMessage::NotGranted { op, at, why: why.to_string() }))?;
         let held = Held { library, hold, op };
-        send_report(&Said::Granted { op, at, token, until: held.valid_until().await? });
+        send_report(&ClientMessage::Granted { op, at, token, until: held.valid_until().await? });
         if options.exclusive {
             self.increment(&held, lock, token, dice).await?;
         } else {
@@ -255,21 +257,21 @@ impl Client {
         WaitLimits { timeout: timeout_ms.map(Duration::from_millis), grace: draw_grace(self.settings.lease, dice) }
     }
 
-    async fn work(&self, held: &Held<'_, impl Library>, lock: u64, dice: &mut Dice) -> Result<(), Refused> {
+    async fn work(&self, held: &Held<'_, impl Library>, lock: u64, dice: &mut Dice) -> Result<(), CallError> {
         if lock < self.settings.locks + HOT_LOCKS { held.pause(dice).await } else { self.await_renewal(held).await }
     }
 
     /// Waits until the lease is renewed or the guard is lost. Confirms the guard if it is invalid.
-    async fn await_renewal(&self, held: &Held<'_, impl Library>) -> Result<(), Refused> {
-        let first = held.report().await?;
+    async fn await_renewal(&self, held: &Held<'_, impl Library>) -> Result<(), CallError> {
+        let first = held.report_validity().await?;
         let mut until = first;
         while (1..first + RENEWAL_THRESHOLD_NS).contains(&until) && !self.finishing.get() {
             sleep(if self.is_calm { CALM_PAUSE } else { REPORT_EVERY }).await;
-            until = held.report().await?;
+            until = held.report_validity().await?;
         }
         if until == 0 {
-            send_report(&Said::Confirmed { has_resumed: held.library.confirm(&held.hold).await? });
-            held.report().await?;
+            send_report(&ClientMessage::Confirmed { has_resumed: held.library.confirm(&held.hold).await? });
+            held.report_validity().await?;
         }
         Ok(())
     }
@@ -282,23 +284,23 @@ impl Client {
         lock: u64,
         token: u64,
         dice: &mut Dice,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), CallError> {
         let store = *dice.pick(&[Store::Fenced, Store::Timed, Store::Set]);
-        let ask = |until, replace| Ask { op: held.op, lock, token, until, store, replace };
-        let Some(read) = self.ask(ask(held.valid_until().await?, None)).await else { return Ok(()) };
+        let ask = |until, replace| StoreRequest { op: held.op, lock, token, until, store, replace };
+        let Some(read) = self.call_store(ask(held.valid_until().await?, None)).await else { return Ok(()) };
         self.work(held, lock, dice).await?;
-        self.ask(ask(held.valid_until().await?, Some(read))).await;
+        self.call_store(ask(held.valid_until().await?, Some(read))).await;
         Ok(())
     }
 
-    async fn ask(&self, ask: Ask) -> Option<Value> {
+    async fn call_store(&self, ask: StoreRequest) -> Option<Value> {
         let (answer, answered) = oneshot::channel();
-        self.asked.borrow_mut().insert(ask.op, answer);
-        send_report(&Said::Ask(ask));
+        self.pending_requests.borrow_mut().insert(ask.op, answer);
+        send_report(&ClientMessage::Ask(ask));
         answered.await.ok().flatten()
     }
 
-    async fn use_permit(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
+    async fn use_permit(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), CallError> {
         let (limit, weight) = *dice.pick(&PERMIT_SIZES);
         let limits = self.limits(draw_timeout_ms(dice), dice);
         let called = now();
@@ -307,7 +309,7 @@ impl Client {
         let held = Held { library, hold, op };
         let session = library.session();
         let until = held.valid_until().await?;
-        send_report(&Said::Permit {
+        send_report(&ClientMessage::Permit {
             op,
             permit: HeldPermit { session, limit, weight, token, slot, called, returned, until },
         });
@@ -322,15 +324,15 @@ impl Client {
     }
 }
 
-async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
+async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), CallError> {
     let period_ms = *dice.pick(&PERIODS_MS);
     let job = format!("campaign/every-{period_ms}-ms");
     let from_ms = match library.run_once(op, &job, Duration::from_millis(period_ms)).await {
         // This client's or the primary's wall clock has been stepped.
-        Err(Refused::Wrongly(why)) if why.contains("check both clocks") => return Ok(()),
+        Err(CallError::Violation(why)) if why.contains("check both clocks") => return Ok(()),
         ran => ran?,
     };
-    send_report(&Said::Started {
+    send_report(&ClientMessage::Started {
         job,
         start: Start { session: library.session(), from_ms, until_ms: from_ms + period_ms },
     });
@@ -341,7 +343,7 @@ fn draw_timeout_ms(dice: &mut Dice) -> Option<u64> {
     match dice.below(10) {
         // Try without waiting.
         0 => Some(0),
-        1..=2 => Some(dice.spread((20, 3000))),
+        1..=2 => Some(dice.log_uniform((20, 3000))),
         _ => None,
     }
 }
@@ -355,7 +357,7 @@ struct Held<'a, L: Library> {
 
 impl<L: Library> Held<'_, L> {
     /// When the guard's validity ends, or zero if the guard is invalid.
-    async fn valid_until(&self) -> Result<u64, Refused> {
+    async fn valid_until(&self) -> Result<u64, CallError> {
         let before = now();
         Ok(match self.library.valid_for(&self.hold).await? {
             Duration::ZERO => 0,
@@ -364,38 +366,38 @@ impl<L: Library> Held<'_, L> {
     }
 
     /// Reports and returns the time at which the guard's validity ends.
-    async fn report(&self) -> Result<u64, Refused> {
+    async fn report_validity(&self) -> Result<u64, CallError> {
         let until = self.valid_until().await?;
-        send_report(&Said::Valid { op: self.op, until });
+        send_report(&ClientMessage::Valid { op: self.op, until });
         Ok(until)
     }
 
     /// Waits for a random time, reporting the guard's validity in the meantime.
-    async fn pause(&self, dice: &mut Dice) -> Result<(), Refused> {
+    async fn pause(&self, dice: &mut Dice) -> Result<(), CallError> {
         let long = dice.chance(MILLION / 15);
-        let mut left = Duration::from_millis(if long { dice.between((100, 600)) } else { dice.spread((1, 8)) });
+        let mut left = Duration::from_millis(if long { dice.between((100, 600)) } else { dice.log_uniform((1, 8)) });
         while !left.is_zero() {
             let slice = left.min(REPORT_EVERY);
             sleep(slice).await;
             left -= slice;
-            self.report().await?;
+            self.report_validity().await?;
         }
         Ok(())
     }
 
-    async fn release(self) -> Result<(), Refused> {
-        send_report(&Said::Freed { op: self.op, at: now() });
+    async fn release(self) -> Result<(), CallError> {
+        send_report(&ClientMessage::Freed { op: self.op, at: now() });
         self.library.release(self.hold).await?;
-        send_report(&Said::Dropped { op: self.op, at: now() });
+        send_report(&ClientMessage::Dropped { op: self.op, at: now() });
         Ok(())
     }
 }
 
 fn now() -> u64 {
-    monotonic().as_nanos() as u64
+    monotonic_time().as_nanos() as u64
 }
 
-fn send_report(said: &Said) {
+fn send_report(said: &ClientMessage) {
     let line = serde_json::to_string(said).expect("enums of numbers and texts are JSON");
     let mut out = std::io::stdout().lock();
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_err() {

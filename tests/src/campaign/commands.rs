@@ -46,7 +46,7 @@ pub(super) struct Commands {
 
 struct Host {
     /// The start of the command line, up to the options that differ between runs.
-    words: Vec<String>,
+    command_prefix: Vec<String>,
     files: PathBuf,
     lease: Duration,
     dice: Dice,
@@ -59,15 +59,22 @@ impl Commands {
         let mut loops = JoinSet::new();
         let files = TempDir::new()?;
         let finishing = watch::Sender::new(false);
-        let lease = scene.crew.lease.max(LEASE_MIN);
+        let lease = scene.client_config.lease.max(LEASE_MIN);
         for slot in 0..scene.clients.len() {
-            let mut words = scene.client_entrance(slot)?;
+            let mut words = scene.client_command_prefix(slot)?;
             words.extend([lockctl.display().to_string(), "run".into(), "--config=/dev/null".into()]);
-            words.push(format!("--endpoints={}", scene.crew.endpoints.join(",")));
+            words.push(format!("--endpoints={}", scene.client_config.endpoints.join(",")));
             words.push(format!("--lease={}ms", lease.as_millis()));
             let files = files.path().to_owned();
             let dice = Dice::new(scene.dice.number());
-            let host = Host { words, files, lease, dice, finishing: finishing.subscribe(), runs: Runs::default() };
+            let host = Host {
+                command_prefix: words,
+                files,
+                lease,
+                dice,
+                finishing: finishing.subscribe(),
+                runs: Runs::default(),
+            };
             loops.spawn(host.run_all());
         }
         Ok(Commands { loops, finishing, files })
@@ -107,8 +114,8 @@ impl Host {
     async fn run(&mut self) -> Checked<()> {
         let lock = format!("command-{}", self.dice.below(LOCKS));
         let grace = draw_grace(self.lease, &mut self.dice);
-        let mut command = Command::new(&self.words[0]);
-        command.args(&self.words[1..]).arg(format!("--outage-grace={}ms", grace.as_millis()));
+        let mut command = Command::new(&self.command_prefix[0]);
+        command.args(&self.command_prefix[1..]).arg(format!("--outage-grace={}ms", grace.as_millis()));
         command.args([&lock, "--", "bash", "-c", SCRIPT]).arg(self.files.join(&lock));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.process_group(0).kill_on_drop(true).spawn()?;

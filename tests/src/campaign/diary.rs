@@ -22,7 +22,7 @@ pub struct AcquireOptions {
 
 /// Message from a client to the driver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Said {
+pub enum ClientMessage {
     /// A session was opened.
     Opened {
         /// The session's number on the server.
@@ -107,7 +107,7 @@ pub enum Said {
         at: u64,
     },
     /// A request to one of the stores.
-    Ask(Ask),
+    Ask(StoreRequest),
     /// The client saw something that the service must not do.
     Trouble(String),
     /// The session is closed and the process is about to exit.
@@ -127,7 +127,7 @@ pub enum Store {
 
 /// A request to a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
+pub struct StoreRequest {
     /// Number of the call whose guard protects this request.
     pub op: u64,
     /// Number of the lock.

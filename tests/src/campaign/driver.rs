@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::client::ClientSettings;
-use super::library::{Granted, Library, Refused, WaitLimits};
+use super::library::{CallError, Granted, Library, WaitLimits};
 
 /// Delay after a lost session. A library may keep reporting the loss immediately until it has a new session.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -29,7 +29,7 @@ pub(super) struct Driver {
     /// `None` once the input is closed. Writes do not block, because few commands are outstanding at a time.
     stdin: RefCell<Option<ChildStdin>>,
     /// Outstanding commands, by id.
-    open: RefCell<BTreeMap<u64, oneshot::Sender<String>>>,
+    pending: RefCell<BTreeMap<u64, oneshot::Sender<String>>>,
     session: u64,
     /// The most recently set grace period.
     grace: Cell<Duration>,
@@ -45,7 +45,7 @@ impl Driver {
         let driver = Rc::new(Driver {
             stdin: RefCell::new(child.stdin.take()),
             child: RefCell::new(child),
-            open: RefCell::default(),
+            pending: RefCell::default(),
             // Higher than any real session number.
             session: 1 << 52 | settings.seed >> 12,
             grace: Cell::default(),
@@ -67,7 +67,7 @@ impl Driver {
         let mut lines = BufReader::new(stdout).lines();
         while let Ok(Some(line)) = lines.next_line().await {
             let (id, answer) = line.split_once(' ').unwrap_or_default();
-            match id.parse().ok().and_then(|id| self.open.borrow_mut().remove(&id)) {
+            match id.parse().ok().and_then(|id| self.pending.borrow_mut().remove(&id)) {
                 Some(asked) => drop(asked.send(answer.to_owned())),
                 None => return format!("'{line}' answers no command"),
             }
@@ -84,7 +84,7 @@ impl Driver {
 
     /// Sets the grace period for all later commands. An acquisition may therefore end up with another user's grace
     /// period, but no check depends on that.
-    async fn set_grace(&self, id: u64, grace: Duration) -> Result<(), Refused> {
+    async fn set_grace(&self, id: u64, grace: Duration) -> Result<(), CallError> {
         if self.grace.replace(grace) != grace {
             let [] = self.call(id, format!("grace {id} {}", grace.as_millis()), "set").await?;
         }
@@ -92,9 +92,9 @@ impl Driver {
     }
 
     /// Executes a command, and returns the numbers that follow the expected word in the answer.
-    async fn call<const N: usize>(&self, id: u64, command: String, expected: &str) -> Result<[u64; N], Refused> {
+    async fn call<const N: usize>(&self, id: u64, command: String, expected: &str) -> Result<[u64; N], CallError> {
         let (asked, answered) = oneshot::channel();
-        self.open.borrow_mut().insert(id, asked);
+        self.pending.borrow_mut().insert(id, asked);
         if let Some(stdin) = self.stdin.borrow_mut().as_mut() {
             // If the driver has exited, the listener will notice.
             drop(stdin.write_all(format!("{command}\n").as_bytes()));
@@ -104,12 +104,12 @@ impl Driver {
         let numbers = rest.split_whitespace().map(|number| number.parse().ok()).collect::<Option<Vec<u64>>>();
         match (word, numbers.and_then(|numbers| numbers.try_into().ok())) {
             (_, Some(numbers)) if word == expected => Ok(numbers),
-            ("timeout" | "skipped", _) => Err(Refused::ForNow(answer)),
+            ("timeout" | "skipped", _) => Err(CallError::Transient(answer)),
             ("lost", _) => {
                 sleep(PAUSE).await;
-                Err(Refused::ForNow(answer))
+                Err(CallError::Transient(answer))
             }
-            _ => Err(Refused::Wrongly(format!("'{command}' was answered '{answer}'"))),
+            _ => Err(CallError::Violation(format!("'{command}' was answered '{answer}'"))),
         }
     }
 }
@@ -134,7 +134,7 @@ impl Library for Driver {
         name: &str,
         mode: Mode,
         WaitLimits { timeout, grace }: WaitLimits,
-    ) -> Result<Granted<u64>, Refused> {
+    ) -> Result<Granted<u64>, CallError> {
         self.set_grace(id, grace).await?;
         let mode = if mode == Mode::Exclusive { "exclusive" } else { "shared" };
         let [token] = self.call(id, format!("acquire {id} {name} {mode} {}", timeout_word(timeout)), "granted").await?;
@@ -147,33 +147,33 @@ impl Library for Driver {
         name: &str,
         (limit, weight): (u32, u32),
         WaitLimits { timeout, grace }: WaitLimits,
-    ) -> Result<Granted<u64>, Refused> {
+    ) -> Result<Granted<u64>, CallError> {
         self.set_grace(id, grace).await?;
         let command = format!("permit {id} {name} {limit} {weight} {}", timeout_word(timeout));
         let [token, slot] = self.call(id, command, "granted").await?;
         Ok(Granted { hold: id, token, slot: u32::try_from(slot).unwrap_or(u32::MAX) })
     }
 
-    async fn heat(&self, id: u64, name: &str, count: u64, _: impl AsyncFn(&LockGuard)) -> Result<u64, Refused> {
+    async fn heat(&self, id: u64, name: &str, count: u64, _: impl AsyncFn(&LockGuard)) -> Result<u64, CallError> {
         self.call(id, format!("use {id} {name} {count} blind"), "used").await.map(|[]| 0)
     }
 
-    async fn valid_for(&self, id: &u64) -> Result<Duration, Refused> {
+    async fn valid_for(&self, id: &u64) -> Result<Duration, CallError> {
         self.call(*id, format!("valid {id}"), "valid").await.map(|[ms]| Duration::from_millis(ms))
     }
 
-    async fn confirm(&self, id: &u64) -> Result<bool, Refused> {
+    async fn confirm(&self, id: &u64) -> Result<bool, CallError> {
         match self.call(*id, format!("confirm {id}"), "confirmed").await {
-            Err(Refused::ForNow(_)) => Ok(false),
+            Err(CallError::Transient(_)) => Ok(false),
             answer => answer.map(|[]| true),
         }
     }
 
-    async fn release(&self, id: u64) -> Result<(), Refused> {
+    async fn release(&self, id: u64) -> Result<(), CallError> {
         self.call(id, format!("release {id}"), "released").await.map(|[]| ())
     }
 
-    async fn run_once(&self, id: u64, name: &str, period: Duration) -> Result<u64, Refused> {
+    async fn run_once(&self, id: u64, name: &str, period: Duration) -> Result<u64, CallError> {
         self.call(id, format!("once {id} {name} {}", period.as_millis()), "started").await.map(|[from_ms]| from_ms)
     }
 }

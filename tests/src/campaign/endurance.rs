@@ -61,7 +61,7 @@ impl Scene<'_> {
             undone.extend(self.inject(blow, primary).await?);
         }
         self.check_available().await?;
-        let hold = self.dice.spread((500, 4000));
+        let hold = self.dice.log_uniform((500, 4000));
         sleep(Duration::from_millis(hold)).await;
         self.undo(undone).await?;
         self.check_available().await?;
@@ -73,13 +73,13 @@ impl Scene<'_> {
         let Delays { flush, round_trip } = self.delays;
         let limit = DEADLINE + FLUSHES_MAX * flush + ROUND_TRIPS_MAX * round_trip;
         let began = Instant::now();
-        let name = format!("endured/{}", self.endured);
+        let name = format!("endured/{}", self.availability_checks);
         let delays = format!("flushes of {flush:?} and round trips of {round_trip:?}");
         if let Err(last) = retry_within(limit, || acquire(self.cluster.client(), &name, limit)).await {
             return wrong(format!("with {delays}, a free lock is not granted within {limit:?}: {last}"));
         }
-        self.endured += 1;
-        self.note(&format!("served after {:.1?} with {delays}", began.elapsed()));
+        self.availability_checks += 1;
+        self.log_event(&format!("served after {:.1?} with {delays}", began.elapsed()));
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl Scene<'_> {
                 let flush = self.draw_delay(FLUSH_MS);
                 members.iter().try_for_each(|id| self.hosts.delay_flushes(member_node(*id), flush))?;
                 self.delays.flush = flush;
-                self.note(&format!("flushes take {flush:?}"));
+                self.log_event(&format!("flushes take {flush:?}"));
                 Ok(members.into_iter().map(Undo::SpeedUpDisk).collect())
             }
             Fault::FarLinks => {
@@ -103,16 +103,16 @@ impl Scene<'_> {
             }
             Fault::BlockedOutput => {
                 // A removed member must be able to log, because its last log line shows that its exit was legitimate.
-                members.retain(|id| !self.asked_about.contains(id));
+                members.retain(|id| !self.change_targets.contains(id));
                 members.iter().try_for_each(|id| self.cluster.block_output(*id))?;
                 Ok(members.into_iter().map(Undo::UnblockOutput).collect())
             }
             _ => {
                 let node = if fault == Fault::ClientClockStep { client_node(slot) } else { member_node(member) };
                 let range = if self.cluster.tls().is_some() { STEP_WITH_TLS_S } else { STEP_S };
-                let seconds = self.dice.spread(range).cast_signed() * *self.dice.pick(&[1, 1, -1]);
+                let seconds = self.dice.log_uniform(range).cast_signed() * *self.dice.pick(&[1, 1, -1]);
                 self.hosts.step_clock(node, seconds)?;
-                self.note(&format!("the time of day of node {node} steps by {seconds} s"));
+                self.log_event(&format!("the time of day of node {node} steps by {seconds} s"));
                 Ok(vec![Undo::ResetClock(node)])
             }
         }
@@ -120,21 +120,22 @@ impl Scene<'_> {
 
     /// Delays all of these members' links, including those to the driver.
     fn delay_links(&mut self, members: &[u64]) {
-        let Some(network) = self.ground.network() else { return };
+        let Some(network) = self.testbed.network() else { return };
         self.delays.round_trip = self.draw_delay(ROUND_TRIP_MS);
         let one_way_ms = self.delays.round_trip.as_millis() as u64 / 2;
         let link = Link { delay_ms: (one_way_ms, one_way_ms), ..Link::default() };
         let all = self.cluster.places().keys().copied().map(member_node);
         let all: Vec<u8> = all.chain((0..self.clients.len()).map(client_node)).chain([HUB]).collect();
         let ends = members.iter().flat_map(|id| all.iter().map(|other| (member_node(*id), *other)));
-        network
-            .shape(&ends.flat_map(|(one, other)| [((one, other), link), ((other, one), link)]).collect::<LinkFaults>());
-        self.note(&format!("round trips of members {members:?} take {:?}", self.delays.round_trip));
+        network.set_faults(
+            &ends.flat_map(|(one, other)| [((one, other), link), ((other, one), link)]).collect::<LinkFaults>(),
+        );
+        self.log_event(&format!("round trips of members {members:?} take {:?}", self.delays.round_trip));
     }
 
     fn draw_delay(&mut self, (low_ms, high_ms): (u64, u64)) -> Duration {
-        let high_ms = (self.time.as_millis() as u64 / DELAYS_PER_ROUND).clamp(low_ms, high_ms);
-        Duration::from_millis(self.dice.spread((low_ms, high_ms)))
+        let high_ms = (self.fault_duration.as_millis() as u64 / DELAYS_PER_ROUND).clamp(low_ms, high_ms);
+        Duration::from_millis(self.dice.log_uniform((low_ms, high_ms)))
     }
 }
 

@@ -176,7 +176,7 @@ impl Fault {
     }
 
     /// Whether the fault makes sense with this number of members in this mode.
-    pub(crate) fn suits(self, members: usize, mode: Durability) -> bool {
+    pub(crate) fn applies_to(self, members: usize, mode: Durability) -> bool {
         match self {
             _ if self.is_restore() => members >= 3 && !mode.is_volatile(),
             Fault::KillAll => mode != Durability::EpochSs,
@@ -217,7 +217,7 @@ impl Nodes<'_> {
 }
 
 /// Links that a network fault affects. `victim` is the affected node, if there is one.
-pub(crate) fn shape(fault: Fault, nodes: Nodes<'_>, victim: u8, dice: &mut Dice) -> LinkFaults {
+pub(crate) fn link_faults(fault: Fault, nodes: Nodes<'_>, victim: u8, dice: &mut Dice) -> LinkFaults {
     let cut = Link { cut: true, ..Link::default() };
     match fault {
         Fault::Split => {
@@ -248,21 +248,22 @@ pub(crate) fn shape(fault: Fault, nodes: Nodes<'_>, victim: u8, dice: &mut Dice)
         Fault::Flap => nodes.links().filter(|_| dice.chance(MILLION / 3)).map(|ends| (ends, cut)).collect(),
         Fault::Slow => {
             let low = dice.between((5, 100));
-            let rate = if dice.chance(MILLION / 2) { dice.spread((10_000, 200_000)) } else { 0 };
-            let link = Link { delay_ms: (low, low + dice.between((0, 100))), rate, ..Link::default() };
+            let rate = if dice.chance(MILLION / 2) { dice.log_uniform((10_000, 200_000)) } else { 0 };
+            let link =
+                Link { delay_ms: (low, low + dice.between((0, 100))), bytes_per_second: rate, ..Link::default() };
             let everywhere = dice.chance(MILLION / 2);
             nodes.with(link, |from, to| everywhere || from == victim || to == victim)
         }
         Fault::Loss => {
-            let link = Link { loss: dice.between((MILLION / 50, MILLION / 4)), ..Link::default() };
+            let link = Link { loss_ppm: dice.between((MILLION / 50, MILLION / 4)), ..Link::default() };
             nodes.with(link, |_, _| true)
         }
         Fault::Duplicate => {
-            let link = Link { duplicated: dice.between((MILLION / 50, MILLION / 2)), ..Link::default() };
+            let link = Link { duplicate_ppm: dice.between((MILLION / 50, MILLION / 2)), ..Link::default() };
             nodes.with(link, |_, _| true)
         }
         Fault::Reorder => {
-            let link = Link { reordered: dice.between((MILLION / 50, MILLION / 2)), ..Link::default() };
+            let link = Link { reorder_ppm: dice.between((MILLION / 50, MILLION / 2)), ..Link::default() };
             nodes.with(link, |_, _| true)
         }
         _ => nodes.with(cut, |from, to| from == victim || to == victim),
@@ -276,7 +277,7 @@ mod tests {
     const NODES: Nodes<'static> = Nodes { members: &[1, 2, 3], clients: &[101] };
 
     fn cuts(fault: Fault, seed: u64) -> Vec<(u8, u8)> {
-        shape(fault, NODES, 2, &mut Dice::new(seed)).into_keys().collect()
+        link_faults(fault, NODES, 2, &mut Dice::new(seed)).into_keys().collect()
     }
 
     #[test]

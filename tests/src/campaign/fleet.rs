@@ -14,11 +14,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::calls::Calls;
-use super::diary::{Said, ToClient};
+use super::diary::{ClientMessage, ToClient};
 use super::languages::Languages;
 use super::report::Usage;
 use super::stores::Stores;
-use crate::lab::{Checked, Failure, monotonic};
+use crate::lab::{Checked, Failure, monotonic_time};
 use crate::linearizability::locks::{self, View};
 
 /// Time within which a healthy service must answer everything.
@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(200);
 
 /// The reports from all clients.
 #[derive(Debug, Default)]
-pub(crate) struct Book {
+pub(crate) struct Reports {
     pub(crate) calls: Calls,
     pub(crate) stores: Stores,
     /// The client that owns each session.
@@ -35,45 +35,45 @@ pub(crate) struct Book {
     /// The grants to the clients of each language.
     pub(crate) usage: BTreeMap<&'static str, Usage>,
     /// See [`super::Report::hot_uses`].
-    pub(crate) hot_uses: u64,
+    pub(crate) hot_acquisitions: u64,
     /// First violation.
     pub(crate) violation: Option<String>,
 }
 
 /// Shared access to the reports. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedReports(Arc<Mutex<Book>>);
+pub(crate) struct SharedReports(Arc<Mutex<Reports>>);
 
 impl SharedReports {
-    pub(crate) fn open(&self) -> MutexGuard<'_, Book> {
+    pub(crate) fn open(&self) -> MutexGuard<'_, Reports> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a client's report, and returns the answer if it was a request.
-    fn enter(&self, client: u64, language: &'static str, said: &Said) -> Option<ToClient> {
+    fn record(&self, client: u64, language: &'static str, said: &ClientMessage) -> Option<ToClient> {
         let mut book = self.open();
         let usage = book.usage.entry(language).or_default();
-        usage.locks += u64::from(matches!(said, Said::Granted { .. }));
-        usage.permits += u64::from(matches!(said, Said::Permit { .. }));
-        usage.starts += u64::from(matches!(said, Said::Started { .. }));
-        usage.resumed += u64::from(*said == Said::Confirmed { has_resumed: true });
-        usage.lost += u64::from(*said == Said::Confirmed { has_resumed: false });
+        usage.locks += u64::from(matches!(said, ClientMessage::Granted { .. }));
+        usage.permits += u64::from(matches!(said, ClientMessage::Permit { .. }));
+        usage.starts += u64::from(matches!(said, ClientMessage::Started { .. }));
+        usage.resumed += u64::from(*said == ClientMessage::Confirmed { has_resumed: true });
+        usage.lost += u64::from(*said == ClientMessage::Confirmed { has_resumed: false });
         match said {
-            Said::Ask(ask) => {
-                book.calls.enter(client, said);
-                let now = monotonic().as_nanos() as u64;
+            ClientMessage::Ask(ask) => {
+                book.calls.record(client, said);
+                let now = monotonic_time().as_nanos() as u64;
                 let value = book.stores.serve(client, ask, now).unwrap_or_else(|why| {
                     book.violation.get_or_insert(why);
                     None
                 });
                 return Some(ToClient::Store { op: ask.op, value });
             }
-            Said::Opened { session } => drop(book.sessions.insert(*session, client)),
-            Said::Heated { cached } => book.hot_uses += cached,
-            Said::Trouble(why) => {
+            ClientMessage::Opened { session } => drop(book.sessions.insert(*session, client)),
+            ClientMessage::Heated { cached } => book.hot_acquisitions += cached,
+            ClientMessage::Trouble(why) => {
                 book.violation.get_or_insert(format!("client {client} ({language}): {why}"));
             }
-            said => book.calls.enter(client, said),
+            said => book.calls.record(client, said),
         }
         None
     }
@@ -81,7 +81,7 @@ impl SharedReports {
     /// Checks the stores and the history once all clients have exited. Returns the number of operations, and whether
     /// the search gave up.
     pub(crate) async fn check(&self) -> Checked<(u64, bool)> {
-        let history = self.open().calls.end();
+        let history = self.open().calls.into_history();
         let operations = history.len() as u64;
         // The search can take a long time, and other rounds may be running on this thread.
         let checked = tokio::task::spawn_blocking(move || locks::check(&history, View::Users)).await;
@@ -109,7 +109,7 @@ pub(crate) struct ClientConfig {
     /// See [`super::run_calm_client`].
     pub(crate) is_calm: bool,
     pub(crate) languages: Languages,
-    pub(crate) books: SharedReports,
+    pub(crate) reports: SharedReports,
 }
 
 /// A client process. It has its own process group, which includes its driver.
@@ -143,7 +143,7 @@ impl ClientConfig {
         };
         let (sender, messages) = mpsc::unbounded_channel();
         tokio::spawn(forward(messages, stdin));
-        let listener = tokio::spawn(listen(number, language, self.books.clone(), stdout, sender.clone()));
+        let listener = tokio::spawn(listen(number, language, self.reports.clone(), stdout, sender.clone()));
         Ok(Client { number, child, sender, listener })
     }
 }
@@ -169,11 +169,11 @@ async fn listen(
     let mut lines = BufReader::new(stdout).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         // A killed client may leave half a line.
-        let Ok(said) = serde_json::from_str::<Said>(&line) else { continue };
-        if said == Said::Ended {
+        let Ok(said) = serde_json::from_str::<ClientMessage>(&line) else { continue };
+        if said == ClientMessage::Ended {
             return true;
         }
-        if let Some(message) = books.enter(number, language, &said) {
+        if let Some(message) = books.record(number, language, &said) {
             // The client may have exited.
             sender.send(message).ok();
         }
@@ -206,7 +206,7 @@ impl Client {
     }
 
     /// Waits for the client to exit. [`Client::finish`] must have been called.
-    pub(crate) async fn ended(self) -> Checked<()> {
+    pub(crate) async fn wait_for_exit(self) -> Checked<()> {
         let Client { number, mut child, listener, sender: _sender } = self;
         match tokio::time::timeout(DEADLINE, listener).await {
             Ok(Ok(true)) => {}
@@ -228,7 +228,7 @@ pub(crate) async fn wait_until_all_granted(books: &SharedReports, clients: &[u64
 }
 
 async fn wait_for_grants(books: &SharedReports, clients: &[u64], limit: Duration) -> Checked<()> {
-    let since = monotonic().as_nanos() as u64;
+    let since = monotonic_time().as_nanos() as u64;
     let deadline = Instant::now() + limit;
     loop {
         let is_waiting = |client: &u64| !books.open().calls.was_granted(*client, since);
@@ -249,25 +249,25 @@ async fn wait_for_grants(books: &SharedReports, clients: &[u64], limit: Duration
 
 #[cfg(test)]
 mod tests {
-    use super::super::diary::{AcquireOptions, Ask, Store, Value};
+    use super::super::diary::{AcquireOptions, Store, StoreRequest, Value};
     use super::*;
     use crate::linearizability::locks::Start;
 
     /// The reports of clients 1, 2 and so on, one each.
-    fn books_of(reports: &[Said]) -> SharedReports {
+    fn books_of(reports: &[ClientMessage]) -> SharedReports {
         let books = SharedReports::default();
         for (client, said) in (1..).zip(reports) {
-            books.enter(client, "rust", said);
+            books.record(client, "rust", said);
         }
         books
     }
 
     /// A write by a holder that has read this value.
-    fn write(store: Store, read: Value) -> Said {
-        Said::Ask(Ask { op: 0, lock: 7, token: 5, until: u64::MAX, store, replace: Some(read) })
+    fn write(store: Store, read: Value) -> ClientMessage {
+        ClientMessage::Ask(StoreRequest { op: 0, lock: 7, token: 5, until: u64::MAX, store, replace: Some(read) })
     }
 
-    async fn assert_only_second_fails(good: &[Said], bad: &[Said], expected: &str) {
+    async fn assert_only_second_fails(good: &[ClientMessage], bad: &[ClientMessage], expected: &str) {
         books_of(good).check().await.expect("the reports without the bug pass");
         let failure = books_of(bad).check().await.expect_err(expected).to_string();
         assert!(failure.contains(expected), "{failure}");
@@ -295,7 +295,7 @@ mod tests {
     async fn a_job_that_starts_twice_in_one_period_fails_the_round() {
         let started = |session: u64, from_ms: u64| {
             let start = Start { session, from_ms, until_ms: from_ms + 10 };
-            Said::Started { job: "report".to_owned(), start }
+            ClientMessage::Started { job: "report".to_owned(), start }
         };
         let good = [started(1, 10), started(2, 20)];
         let bad = [started(1, 10), started(2, 10)];
@@ -304,7 +304,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_answer_that_a_client_reports_fails_the_round() {
-        let bad = [Said::Trouble("a wrong answer".to_owned())];
+        let bad = [ClientMessage::Trouble("a wrong answer".to_owned())];
         assert_only_second_fails(&[], &bad, "client 1 (rust): a wrong answer").await;
     }
 
@@ -313,10 +313,10 @@ mod tests {
         let books = SharedReports::default();
         let options = AcquireOptions { exclusive: false, timeout_ms: None };
         // Only grants after the start of the wait count.
-        let later = (monotonic() + Duration::from_secs(3600)).as_nanos() as u64;
+        let later = (monotonic_time() + Duration::from_secs(3600)).as_nanos() as u64;
         for (client, at) in [(1, later), (2, 10)] {
-            books.enter(client, "rust", &Said::Called { op: 0, session: client, at, lock: 7, options });
-            books.enter(client, "rust", &Said::Granted { op: 0, at: at + 1, token: 5, until: at + 2 });
+            books.record(client, "rust", &ClientMessage::Called { op: 0, session: client, at, lock: 7, options });
+            books.record(client, "rust", &ClientMessage::Granted { op: 0, at: at + 1, token: 5, until: at + 2 });
         }
         assert_eq!(wait_for_grants(&books, &[1], Duration::ZERO).await, Ok(()));
 

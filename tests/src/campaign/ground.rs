@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::network::{HUB, Network, address, namespace};
-use super::space::{Space, entrance, mount_disk, suspend_offset_prefix, unmount_disk, uptime_offset_prefix};
+use super::space::{
+    NamespaceFeatures, command_prefix, mount_disk, suspend_offset_prefix, unmount_disk, uptime_offset_prefix,
+};
 use crate::lab::{Checked, Cluster, Place};
 use crate::simulator::dice::{Dice, MILLION};
 
@@ -22,11 +24,11 @@ const DISK_MIB: u64 = 24;
 
 /// Where the members and clients of a campaign run.
 #[derive(Debug)]
-pub enum Ground {
+pub enum Testbed {
     /// Each member and each client has its own network.
     Namespaces {
         /// What the namespaces support.
-        space: Space,
+        features: NamespaceFeatures,
         /// The network that connects them.
         network: Network,
     },
@@ -60,21 +62,21 @@ pub(crate) fn client_node(slot: usize) -> u8 {
     FIRST_CLIENT + u8::try_from(slot).unwrap_or(CLIENTS)
 }
 
-impl Ground {
+impl Testbed {
     /// Creates all nodes of a campaign.
     ///
     /// # Errors
     /// Fails if the operating system rejects an operation.
-    pub fn in_namespaces(space: Space, seed: u64) -> Checked<Ground> {
+    pub fn in_namespaces(space: NamespaceFeatures, seed: u64) -> Checked<Testbed> {
         let clients = FIRST_CLIENT..FIRST_CLIENT + CLIENTS;
         let nodes: Vec<u8> = (1..=MEMBERS_MAX + SPARES).chain(clients).chain([HUB]).collect();
-        Ok(Ground::Namespaces { space, network: Network::start(&nodes, seed)? })
+        Ok(Testbed::Namespaces { features: space, network: Network::start(&nodes, seed)? })
     }
 
     pub(crate) fn network(&self) -> Option<&Network> {
         match self {
-            Ground::Namespaces { network, .. } => Some(network),
-            Ground::Loopback => None,
+            Testbed::Namespaces { network, .. } => Some(network),
+            Testbed::Loopback => None,
         }
     }
 
@@ -82,9 +84,9 @@ impl Ground {
     pub(crate) fn places(&self, size: u64, witness: bool) -> Checked<BTreeMap<u64, Place>> {
         let all = size + u64::from(SPARES);
         let mut places = match self {
-            Ground::Loopback => Cluster::loopback(all)?,
-            Ground::Namespaces { .. } => {
-                let place = |id| Place { host: address(member_node(id)), through: Vec::new(), witness: false };
+            Testbed::Loopback => Cluster::loopback(all)?,
+            Testbed::Namespaces { .. } => {
+                let place = |id| Place { host: address(member_node(id)), command_prefix: Vec::new(), witness: false };
                 (1..=all).map(|id| (id, place(id))).collect()
             }
         };
@@ -96,10 +98,10 @@ impl Ground {
 
     /// The prefix of a member's command line, which gives it new clocks.
     pub(crate) fn member_command_prefix(&self, id: u64, dice: &mut Dice) -> Vec<String> {
-        let Ground::Namespaces { space, .. } = self else { return Vec::new() };
-        let mut through = entrance(&namespace(member_node(id)));
+        let Testbed::Namespaces { features: space, .. } = self else { return Vec::new() };
+        let mut through = command_prefix(&namespace(member_node(id)));
         let seconds = dice.below(UPTIME_OFFSET_MAX_S);
-        if dice.chance(MILLION / 4 * 3) && space.clocks {
+        if dice.chance(MILLION / 4 * 3) && space.has_clock_offsets {
             through.extend(uptime_offset_prefix(seconds));
         }
         through
@@ -107,11 +109,11 @@ impl Ground {
 
     /// The prefix of a client's command line. The client shares this machine's monotonic clock, because its reports are
     /// timestamped with it.
-    pub(crate) fn client_entrance(&self, slot: usize, dice: &mut Dice) -> Vec<String> {
-        let Ground::Namespaces { space, .. } = self else { return Vec::new() };
-        let mut through = entrance(&namespace(client_node(slot)));
+    pub(crate) fn client_command_prefix(&self, slot: usize, dice: &mut Dice) -> Vec<String> {
+        let Testbed::Namespaces { features: space, .. } = self else { return Vec::new() };
+        let mut through = command_prefix(&namespace(client_node(slot)));
         let seconds = dice.below(UPTIME_OFFSET_MAX_S);
-        if space.clocks {
+        if space.has_clock_offsets {
             through.extend(suspend_offset_prefix(seconds));
         }
         through
@@ -120,10 +122,10 @@ impl Ground {
     /// Gives each member a small disk, in two out of three rounds.
     pub(crate) fn disks(&self, cluster: &Cluster, dice: &mut Dice) -> Checked<Disks> {
         let drawn = dice.below(3);
-        let Ground::Namespaces { space, .. } = self else { return Ok(Disks::none()) };
+        let Testbed::Namespaces { features: space, .. } = self else { return Ok(Disks::none()) };
         let (durable, kind) = match drawn {
             0 => return Ok(Disks::none()),
-            1 if space.loops => (true, "small file systems"),
+            1 if space.has_loop_devices => (true, "small file systems"),
             _ => (false, "small disks in memory"),
         };
         let mut disks = Disks { mounted: Vec::new(), kind };

@@ -15,7 +15,7 @@ use super::fault::Fault;
 use super::fleet::DEADLINE;
 use super::ledger::Ledger;
 use super::nemesis::Scene;
-use crate::lab::{Checked, Return, outlives_process, wrong};
+use crate::lab::{Checked, StartReport, outlives_process, wrong};
 use crate::simulator::dice::MILLION;
 
 /// Number of grants between kills.
@@ -36,11 +36,11 @@ pub struct KillLoops {
 
 impl Scene<'_> {
     /// Runs both loops, and returns the members' startup reports.
-    pub(super) async fn kill_loops(&mut self, loops: KillLoops) -> Checked<Vec<Return>> {
+    pub(super) async fn kill_loops(&mut self, loops: KillLoops) -> Checked<Vec<StartReport>> {
         let all = self.cluster.live();
         let mode = self.cluster.durability();
         let at_once = if outlives_process(mode) { loops.at_once } else { 0 };
-        let mut ledger = Ledger::start(&self.crew.endpoints).await?;
+        let mut ledger = Ledger::start(&self.client_config.endpoints).await?;
         let mut returns = Vec::new();
         for number in 0..loops.kills + at_once {
             let (fault, victims) = if number < loops.kills {
@@ -49,9 +49,9 @@ impl Scene<'_> {
                 (Fault::KillAll, all.clone())
             };
             self.wait_for_progress().await?;
-            ledger.take().await?;
+            ledger.acquire_next().await?;
             *self.faults.entry(fault).or_default() += 1;
-            self.note(&format!("{mode}, kill {}: {victims:?}", number + 1));
+            self.log_event(&format!("{mode}, kill {}: {victims:?}", number + 1));
             returns.extend(self.restart(&victims).await?);
             self.cluster.agree_on_any_view().await?;
             ledger.check_intact().await?;
@@ -61,7 +61,7 @@ impl Scene<'_> {
     }
 
     /// Kills these members, restarts them, and checks their reports.
-    async fn restart(&mut self, victims: &[u64]) -> Checked<Vec<Return>> {
+    async fn restart(&mut self, victims: &[u64]) -> Checked<Vec<StartReport>> {
         let before = self.cluster.statuses().await;
         self.kill(victims).await?;
         if victims.len() == 1 && self.dice.chance(MILLION / 2) {
@@ -75,7 +75,7 @@ impl Scene<'_> {
         victims.iter().try_for_each(|id| self.launch(*id))?;
         for (id, log_bytes) in victims.iter().zip(log_bytes) {
             let back = loop {
-                if let Some(back) = self.cluster.returned(*id, log_bytes)? {
+                if let Some(back) = self.cluster.start_report(*id, log_bytes)? {
                     break back;
                 }
                 self.handle_exits()?;
@@ -86,7 +86,7 @@ impl Scene<'_> {
             };
             let executed_before = before.get(id).map_or(0, |status| status.applied_op);
             back.check_plausible(outlives_process(mode), began.elapsed(), executed_before)?;
-            self.note(&format!("{mode} member {id}: {back:?}"));
+            self.log_event(&format!("{mode} member {id}: {back:?}"));
             returns.push(back);
         }
         Ok(returns)
@@ -94,7 +94,7 @@ impl Scene<'_> {
 
     /// Waits for [`GRANTS`] further grants.
     async fn wait_for_progress(&self) -> Checked<()> {
-        let grants = || self.crew.books.open().calls.grants;
+        let grants = || self.client_config.reports.open().calls.grants;
         let enough = grants() + GRANTS;
         let began = Instant::now();
         while grants() < enough {
@@ -108,7 +108,7 @@ impl Scene<'_> {
 }
 
 /// Summarises the members' starts in one line.
-pub(super) fn summary(returns: &[Return]) -> String {
+pub(super) fn summary(returns: &[StartReport]) -> String {
     let found = || returns.iter().filter_map(|back| back.found.as_ref());
     format!(
         "{} restarts: {} found a store ({} not clean) in {}, {} entries replayed, {} bytes skipped; {} were \

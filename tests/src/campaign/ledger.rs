@@ -22,7 +22,7 @@ pub(super) struct Ledger {
     keeper: LockClient,
     reader: LockClient,
     kept: VecDeque<LockGuard>,
-    taken: u64,
+    acquired_count: u64,
 }
 
 impl Ledger {
@@ -31,14 +31,14 @@ impl Ledger {
             keeper: connect(endpoints, "keeper").await?,
             reader: connect(endpoints, "reader").await?,
             kept: VecDeque::new(),
-            taken: 0,
+            acquired_count: 0,
         })
     }
 
     /// Acquires another lock and holds it across several kills.
-    pub(super) async fn take(&mut self) -> Checked<()> {
-        self.taken += 1;
-        let name = format!("ledger/{}", self.taken);
+    pub(super) async fn acquire_next(&mut self) -> Checked<()> {
+        self.acquired_count += 1;
+        let name = format!("ledger/{}", self.acquired_count);
         self.kept.push_back(self.keeper.acquire_timeout(name, Mode::Exclusive, DEADLINE).await?);
         if self.kept.len() > HELD_LOCKS_MAX {
             self.kept.pop_front();

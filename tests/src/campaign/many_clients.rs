@@ -29,7 +29,7 @@ pub(super) struct ManyClients {
 
 struct Shared {
     has_quota: bool,
-    books: SharedReports,
+    reports: SharedReports,
     state: Mutex<State>,
 }
 
@@ -38,16 +38,16 @@ struct State {
     /// The clients that have received an answer to an acquire.
     answered: BTreeSet<usize>,
     guards: BTreeMap<usize, LockGuard>,
-    refusals: u64,
+    rejections: u64,
     is_ending: bool,
 }
 
 impl ManyClients {
     /// Returns once every client has been granted its lock or rejected. No client releases its lock before then, so the
     /// quota is reached.
-    pub(super) async fn gather(cluster: &Cluster, books: SharedReports) -> Checked<ManyClients> {
+    pub(super) async fn start(cluster: &Cluster, books: SharedReports) -> Checked<ManyClients> {
         let builder = cluster.client_with_quota()?.name("crowd").no_cache();
-        let shared = Arc::new(Shared { has_quota: cluster.tls().is_some(), books, state: Mutex::default() });
+        let shared = Arc::new(Shared { has_quota: cluster.tls().is_some(), reports: books, state: Mutex::default() });
         let tasks = (0..CLIENTS).map(|number| Arc::clone(&shared).run_sessions(builder.clone(), number)).collect();
         let deadline = Instant::now() + DEADLINE;
         while !shared.all_are_answered() {
@@ -64,7 +64,7 @@ impl ManyClients {
         self.shared.state().is_ending = true;
         let ended = tokio::time::timeout(DEADLINE, self.tasks.join_all()).await;
         ended.map_err(|_| Failure::Wrong(format!("the crowd does not finish within {DEADLINE:?}")))?;
-        Ok(self.shared.state().refusals)
+        Ok(self.shared.state().rejections)
     }
 }
 
@@ -85,7 +85,7 @@ impl Shared {
                 continue;
             };
             if let Err(violation) = self.use_session(&client, number).await {
-                self.books.open().violation.get_or_insert(violation);
+                self.reports.open().violation.get_or_insert(violation);
             }
             self.state().guards.remove(&number);
             // If the close is not confirmed, the session ends when its lease expires.
@@ -97,7 +97,7 @@ impl Shared {
         while !self.state().is_ending {
             match client.acquire(format!("crowd/{}", client.session()), Mode::Exclusive).await {
                 Err(AcquireError::SessionLost) => break,
-                answer => self.note(number, answer)?,
+                answer => self.record_answer(number, answer)?,
             }
             sleep(PAUSE).await;
             while !self.all_are_answered() {
@@ -109,12 +109,12 @@ impl Shared {
         Ok(())
     }
 
-    fn note(&self, number: usize, answer: Result<LockGuard, AcquireError>) -> Result<(), String> {
+    fn record_answer(&self, number: usize, answer: Result<LockGuard, AcquireError>) -> Result<(), String> {
         let mut state = self.state();
         state.answered.insert(number);
         match answer {
             Ok(guard) => drop(state.guards.insert(number, guard)),
-            Err(AcquireError::Limit(_)) if self.has_quota => state.refusals += 1,
+            Err(AcquireError::Limit(_)) if self.has_quota => state.rejections += 1,
             Err(other) => return Err(format!("an acquire of the crowd was answered '{other}'")),
         }
         if self.has_quota {

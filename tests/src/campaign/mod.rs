@@ -76,12 +76,12 @@ mod space;
 mod stores;
 
 pub use client::{ClientSettings, run_calm_client, run_client};
-pub use diary::{AcquireOptions, Ask, Said, Store, ToClient, Value};
+pub use diary::{AcquireOptions, ClientMessage, Store, StoreRequest, ToClient, Value};
 pub use fault::Fault;
-pub use ground::Ground;
+pub use ground::Testbed;
 pub use kill_loops::KillLoops;
 pub use languages::Languages;
 pub use procedures::RandomOperator;
 pub use report::{Report, Runs, Usage};
 pub use round::{RoundSettings, Violation, run_round};
-pub use space::{Entered, Space, enter};
+pub use space::{Entered, NamespaceFeatures, enter};

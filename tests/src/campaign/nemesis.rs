@@ -16,12 +16,12 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::endurance::Delays;
-use super::fault::{Fault, Nodes, shape};
+use super::fault::{Fault, Nodes, link_faults};
 use super::fleet::{Client, ClientConfig};
-use super::ground::{Disks, Ground, client_node, member_node};
+use super::ground::{Disks, Testbed, client_node, member_node};
 use super::network::LinkFaults;
 use super::operator::{PendingChange, removal_view_in_log};
-use crate::lab::{Blow, Checked, Cluster, Failure, Hosts, monotonic};
+use crate::lab::{Checked, Cluster, Failure, Hosts, StopSignal, monotonic_time};
 use crate::simulator::dice::{Dice, MILLION};
 
 /// Minimum and maximum time between state changes of a flapping link, in ms.
@@ -48,7 +48,7 @@ pub(super) enum Undo {
 /// A round's cluster and clients, and the faults injected so far.
 #[derive(Debug)]
 pub(crate) struct Scene<'a> {
-    pub(crate) ground: &'a Ground,
+    pub(crate) testbed: &'a Testbed,
     // Dropped before the cluster, whose directory contains the disks.
     pub(crate) disks: Disks,
     pub(crate) cluster: Cluster,
@@ -56,32 +56,32 @@ pub(crate) struct Scene<'a> {
     pub(super) hosts: Hosts,
     pub(super) delays: Delays,
     /// How many times the check that a new client is served has passed.
-    pub(super) endured: u64,
+    pub(super) availability_checks: u64,
     /// Planned duration of the faults.
-    pub(super) time: Duration,
-    pub(crate) crew: ClientConfig,
+    pub(super) fault_duration: Duration,
+    pub(crate) client_config: ClientConfig,
     pub(crate) clients: Vec<Client>,
     pub(crate) dice: Dice,
     pub(crate) faults: BTreeMap<Fault, u64>,
     /// Everything that happened in the round, which is saved if the round fails.
     pub(crate) log: Vec<String>,
     pub(crate) verbose: bool,
-    pub(crate) began: Instant,
+    pub(crate) started_at: Instant,
     next_client: u64,
     pub(super) stopped: BTreeSet<u64>,
     /// Members whose disk has been full, and which are therefore allowed to exit.
-    pub(crate) starved: BTreeSet<u64>,
+    pub(crate) had_full_disk: BTreeSet<u64>,
     /// Members whose disk is full and that would lose their log if they exited.
     full: BTreeSet<u64>,
     flapping: Option<LinkFaults>,
     /// The member list change in progress.
-    pub(super) errand: Option<PendingChange>,
+    pub(super) pending_change: Option<PendingChange>,
     /// Members whose addition, removal or replacement was requested.
-    pub(super) asked_about: BTreeSet<u64>,
+    pub(super) change_targets: BTreeSet<u64>,
     /// Members whose store has been in sync at some point. If such a member is removed, it finds out and exits.
     pub(super) joined: BTreeSet<u64>,
     /// Members that exited because the view with this number does not list their store.
-    pub(super) dismissed: BTreeMap<u64, u64>,
+    pub(super) removed_in_view: BTreeMap<u64, u64>,
     /// Number of member list changes.
     pub(super) changes: u64,
     /// Number of member starts, each with new clocks.
@@ -90,7 +90,7 @@ pub(crate) struct Scene<'a> {
 
 impl<'a> Scene<'a> {
     pub(crate) fn new(
-        ground: &'a Ground,
+        ground: &'a Testbed,
         disks: Disks,
         cluster: Cluster,
         hosts: Hosts,
@@ -99,28 +99,28 @@ impl<'a> Scene<'a> {
     ) -> Scene<'a> {
         Scene {
             joined: cluster.listed().clone(),
-            ground,
+            testbed: ground,
             disks,
             cluster,
             hosts,
             delays: Delays::default(),
-            endured: 0,
-            time: Duration::ZERO,
-            crew,
+            availability_checks: 0,
+            fault_duration: Duration::ZERO,
+            client_config: crew,
             clients: Vec::new(),
             dice,
             faults: BTreeMap::new(),
             log: Vec::new(),
             verbose: false,
-            began: Instant::now(),
+            started_at: Instant::now(),
             next_client: 1,
             stopped: BTreeSet::new(),
-            starved: BTreeSet::new(),
+            had_full_disk: BTreeSet::new(),
             full: BTreeSet::new(),
             flapping: None,
-            errand: None,
-            asked_about: BTreeSet::new(),
-            dismissed: BTreeMap::new(),
+            pending_change: None,
+            change_targets: BTreeSet::new(),
+            removed_in_view: BTreeMap::new(),
             changes: 0,
             starts: 0,
         }
@@ -131,14 +131,14 @@ impl<'a> Scene<'a> {
         let number = self.next_client;
         let seed = self.dice.number();
         self.next_client += 1;
-        let through = self.client_entrance(slot)?;
-        self.crew.start(number, slot, seed, &through)
+        let through = self.client_command_prefix(slot)?;
+        self.client_config.start(number, slot, seed, &through)
     }
 
     /// The command-line prefix that runs a command on the host of the client in this slot.
-    pub(super) fn client_entrance(&mut self, slot: usize) -> Checked<Vec<String>> {
-        let mut through = self.ground.client_entrance(slot, &mut self.dice);
-        through.extend(self.hosts.entrance(client_node(slot))?);
+    pub(super) fn client_command_prefix(&mut self, slot: usize) -> Checked<Vec<String>> {
+        let mut through = self.testbed.client_command_prefix(slot, &mut self.dice);
+        through.extend(self.hosts.command_prefix(client_node(slot))?);
         through.extend(self.cluster.tls_command_prefix());
         Ok(through)
     }
@@ -147,7 +147,7 @@ impl<'a> Scene<'a> {
     pub(crate) async fn step(&mut self, among: &[Fault]) -> Checked<()> {
         let members = self.cluster.listed().len();
         let mode = self.cluster.durability();
-        let among: Vec<Fault> = among.iter().copied().filter(|fault| fault.suits(members, mode)).collect();
+        let among: Vec<Fault> = among.iter().copied().filter(|fault| fault.applies_to(members, mode)).collect();
         if among.is_empty() {
             return Ok(());
         }
@@ -177,29 +177,30 @@ impl<'a> Scene<'a> {
         self.hold(Duration::from_millis(hold)).await;
         self.undo(undone).await?;
         self.wait_for_change().await?;
-        sleep(Duration::from_millis(self.dice.spread((1, 3000)))).await;
+        sleep(Duration::from_millis(self.dice.log_uniform((1, 3000)))).await;
         Ok(())
     }
 
     fn hold_ms(&mut self, fault: Fault) -> u64 {
-        let lease_ms = self.crew.lease.as_millis() as u64;
+        let lease_ms = self.client_config.lease.as_millis() as u64;
         match fault {
             Fault::Stop | Fault::StopPrimary | Fault::StopClient | Fault::CutClient => {
                 self.dice.between((lease_ms, lease_ms * 2))
             }
             Fault::StopAll | Fault::NoMajority | Fault::OneWayClient => self.outage_ms(),
-            fault if fault.is_network_fault() || fault.is_lasting() => self.dice.spread((500, 8000)),
-            _ => self.dice.spread((1, 4000)),
+            fault if fault.is_network_fault() || fault.is_lasting() => self.dice.log_uniform((500, 8000)),
+            _ => self.dice.log_uniform((1, 4000)),
         }
     }
 
     async fn hold(&mut self, time: Duration) {
         let until = Instant::now() + time;
         let mut is_cut = true;
-        while let (Some(shape), Some(network), true) = (&self.flapping, self.ground.network(), Instant::now() < until) {
+        while let (Some(shape), Some(network), true) = (&self.flapping, self.testbed.network(), Instant::now() < until)
+        {
             sleep(Duration::from_millis(self.dice.between(FLAP_MS))).await;
             is_cut = !is_cut;
-            network.shape(if is_cut { shape } else { &EMPTY });
+            network.set_faults(if is_cut { shape } else { &EMPTY });
         }
         sleep_until(until).await;
     }
@@ -229,7 +230,7 @@ impl<'a> Scene<'a> {
             }
             Fault::KillHost => {
                 self.kill(&[member]).await?;
-                self.cluster.forget(member)?;
+                self.cluster.wipe_memory(member)?;
                 vec![Undo::Launch(member)]
             }
             Fault::KillAll => {
@@ -253,11 +254,11 @@ impl<'a> Scene<'a> {
             }
             Fault::FullDisk if !self.disks.are_small() || self.filler_file(member).exists() => return Ok(Vec::new()),
             Fault::FullDisk => {
-                self.starved.insert(member);
+                self.had_full_disk.insert(member);
                 if fault.destroys_log(self.cluster.durability()) {
                     self.full.insert(member);
                 }
-                fill(&self.filler_file(member))?;
+                fill_disk(&self.filler_file(member))?;
                 vec![Undo::EmptyDisk(member)]
             }
             Fault::RollingRestart => self.rolling_restart().await?,
@@ -277,7 +278,7 @@ impl<'a> Scene<'a> {
             network => self.inject_network_fault(network, member, slot),
         };
         *self.faults.entry(fault).or_default() += 1;
-        self.note(&format!("{fault}: {undo:?}"));
+        self.log_event(&format!("{fault}: {undo:?}"));
         Ok(undo)
     }
 
@@ -287,19 +288,19 @@ impl<'a> Scene<'a> {
     }
 
     fn inject_network_fault(&mut self, fault: Fault, member: u64, slot: usize) -> Vec<Undo> {
-        let Some(network) = self.ground.network() else { return Vec::new() };
+        let Some(network) = self.testbed.network() else { return Vec::new() };
         let running = self.cluster.live().into_iter().filter(|id| !self.cluster.listed().contains(id));
         let members: Vec<u8> = self.cluster.listed().iter().copied().chain(running).map(member_node).collect();
         let clients: Vec<u8> = (0..self.clients.len()).map(client_node).collect();
         let nodes = Nodes { members: &members, clients: &clients };
         let is_of_client = matches!(fault, Fault::CutClient | Fault::OneWayClient);
         let victim = if is_of_client { client_node(slot) } else { member_node(member) };
-        let shape = shape(fault, nodes, victim, &mut self.dice);
-        network.shape(&shape);
+        let shape = link_faults(fault, nodes, victim, &mut self.dice);
+        network.set_faults(&shape);
         let links: Vec<String> = shape.iter().map(|((from, to), _)| format!("{from}>{to}")).collect();
         let like = shape.values().next().copied().unwrap_or_default();
         self.flapping = (fault == Fault::Flap).then_some(shape);
-        self.note(&format!("{fault}: {like:?} on {}", links.join(" ")));
+        self.log_event(&format!("{fault}: {like:?} on {}", links.join(" ")));
         vec![Undo::Heal]
     }
 
@@ -308,7 +309,7 @@ impl<'a> Scene<'a> {
             self.cluster.signal(*id, Signal::KILL)?;
         }
         for id in members {
-            self.cluster.ended(*id).await?;
+            self.cluster.wait_for_exit(*id).await?;
             self.stopped.remove(id);
         }
         Ok(())
@@ -328,8 +329,8 @@ impl<'a> Scene<'a> {
             if !is_member || !self.is_back(id).await || !self.wait_until_safe_to_stop().await {
                 continue;
             }
-            self.cluster.send(id, Blow::Term)?;
-            let status = self.cluster.ended(id).await?;
+            self.cluster.send(id, StopSignal::Term)?;
+            let status = self.cluster.wait_for_exit(id).await?;
             if status.success() {
                 self.launch(id)?;
                 self.is_back(id).await;
@@ -404,7 +405,7 @@ impl<'a> Scene<'a> {
                 Undo::ResetClock(node) => self.hosts.step_clock(node, 0)?,
                 Undo::UnblockOutput(id) => self.cluster.unblock_output(id),
             }
-            self.note(&format!("over: {undo:?}"));
+            self.log_event(&format!("over: {undo:?}"));
         }
         self.delays = Delays::default();
         self.handle_exits()
@@ -412,7 +413,7 @@ impl<'a> Scene<'a> {
 
     fn heal_network(&mut self) {
         self.flapping = None;
-        if let Some(network) = self.ground.network() {
+        if let Some(network) = self.testbed.network() {
             network.heal();
         }
     }
@@ -430,13 +431,13 @@ impl<'a> Scene<'a> {
     /// Restarts members whose disk was full, and accepts the exit of removed members. Any other exit is a violation.
     fn explain_exit(&mut self, id: u64, status: ExitStatus) -> Checked<()> {
         let log = std::fs::read_to_string(self.cluster.log(id))?;
-        match excuse_for_exit(id, &log, &self.asked_about, &self.starved) {
+        match excuse_for_exit(id, &log, &self.change_targets, &self.had_full_disk) {
             Some(Excuse::Removed { view }) => {
-                self.note(&format!("member {id} ended because view {view} does not list it"));
-                self.dismissed.insert(id, view);
+                self.log_event(&format!("member {id} ended because view {view} does not list it"));
+                self.removed_in_view.insert(id, view);
             }
             Some(Excuse::FullDisk) => {
-                self.note(&format!("member {id} ended with {status}, its disk was full"));
+                self.log_event(&format!("member {id} ended with {status}, its disk was full"));
                 self.launch(id)?;
             }
             None => return Err(Failure::Wrong(format!("member {id} ended by itself with {status}"))),
@@ -446,8 +447,8 @@ impl<'a> Scene<'a> {
 
     pub(super) fn launch(&mut self, id: u64) -> Checked<()> {
         self.starts += 1;
-        let mut through = self.ground.member_command_prefix(id, &mut self.dice);
-        through.extend(self.hosts.entrance(member_node(id))?);
+        let mut through = self.testbed.member_command_prefix(id, &mut self.dice);
+        through.extend(self.hosts.command_prefix(member_node(id))?);
         self.cluster.set_launcher(id, through);
         self.cluster.launch(id)
     }
@@ -472,12 +473,13 @@ impl<'a> Scene<'a> {
         let is_in_sync = |status: &MemberStatus| {
             status.serving && status.view.as_ref().is_some_and(|view| view.in_sync.iter().eq(listed))
         };
-        let all_answer = statuses.keys().eq(listed) && self.errand.is_none();
+        let all_answer = statuses.keys().eq(listed) && self.pending_change.is_none();
         all_answer && views.len() == 1 && statuses.values().all(is_in_sync)
     }
 
-    pub(crate) fn note(&mut self, what: &str) {
-        let line = format!("{:8.3} s ({} ns) {what}", self.began.elapsed().as_secs_f64(), monotonic().as_nanos());
+    pub(crate) fn log_event(&mut self, what: &str) {
+        let line =
+            format!("{:8.3} s ({} ns) {what}", self.started_at.elapsed().as_secs_f64(), monotonic_time().as_nanos());
         if self.verbose {
             println!("  {line}");
         }
@@ -488,7 +490,7 @@ impl<'a> Scene<'a> {
 static EMPTY: LinkFaults = LinkFaults::new();
 
 /// Writes until the disk is full.
-fn fill(path: &Path) -> Checked<()> {
+fn fill_disk(path: &Path) -> Checked<()> {
     use std::io::Write;
     let mut file = std::fs::File::create(path)?;
     for block in [vec![0; 1 << 20], vec![0; 4096]] {

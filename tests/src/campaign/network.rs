@@ -34,15 +34,15 @@ pub(crate) struct Link {
     /// Whether all packets are dropped.
     pub(crate) cut: bool,
     /// Lost packets per million.
-    pub(crate) loss: u64,
+    pub(crate) loss_ppm: u64,
     /// Duplicated packets per million.
-    pub(crate) duplicated: u64,
+    pub(crate) duplicate_ppm: u64,
     /// Reordered packets per million.
-    pub(crate) reordered: u64,
+    pub(crate) reorder_ppm: u64,
     /// Minimum and maximum delay, in ms.
     pub(crate) delay_ms: (u64, u64),
     /// Bytes per second, or 0 for no limit.
-    pub(crate) rate: u64,
+    pub(crate) bytes_per_second: u64,
 }
 
 /// Packet counters.
@@ -63,7 +63,7 @@ pub(crate) type LinkFaults = BTreeMap<(u8, u8), Link>;
 #[derive(Clone, Copy, Debug)]
 struct Wire {
     link: Link,
-    under_way: u32,
+    in_flight: u32,
     free_at: Instant,
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn namespace(node: u8) -> String {
 impl Network {
     /// Creates the nodes, each in its own namespace except for the driver's, and starts the switch.
     pub(crate) fn start(nodes: &[u8], seed: u64) -> Checked<Network> {
-        let wire = Wire { link: Link::default(), under_way: 0, free_at: Instant::now() };
+        let wire = Wire { link: Link::default(), in_flight: 0, free_at: Instant::now() };
         let inner = Inner {
             wires: Mutex::new(vec![wire; NODES * NODES]),
             passed: AtomicU64::new(0),
@@ -123,7 +123,7 @@ impl Network {
     }
 
     /// Applies these faults and restores all other links.
-    pub(crate) fn shape(&self, shape: &LinkFaults) {
+    pub(crate) fn set_faults(&self, shape: &LinkFaults) {
         let mut wires = self.wires();
         for wire in wires.iter_mut() {
             wire.link = Link::default();
@@ -135,7 +135,7 @@ impl Network {
 
     /// Restores all links.
     pub(crate) fn heal(&self) {
-        self.shape(&LinkFaults::new());
+        self.set_faults(&LinkFaults::new());
     }
 
     /// Packet counters so far.
@@ -183,7 +183,7 @@ impl Network {
             }
             for due in [first, duplicate].into_iter().flatten() {
                 if due <= Instant::now() {
-                    self.pass(from, to, &port, packet);
+                    self.forward(from, to, &port, packet);
                     continue;
                 }
                 let network = self.clone();
@@ -191,7 +191,7 @@ impl Network {
                 let packet = packet.to_vec();
                 tokio::spawn(async move {
                     sleep_until(due).await;
-                    network.pass(from, to, &port, &packet);
+                    network.forward(from, to, &port, &packet);
                 });
             }
         }
@@ -203,26 +203,27 @@ impl Network {
         let mut wires = self.wires();
         let wire = &mut wires[link_index(from, to)];
         let link = wire.link;
-        if link.cut || dice.chance(link.loss.min(MILLION)) || wire.under_way >= QUEUE_MAX {
+        if link.cut || dice.chance(link.loss_ppm.min(MILLION)) || wire.in_flight >= QUEUE_MAX {
             return (None, None);
         }
-        let sending = (len as u64 * 1_000_000).checked_div(link.rate).map_or(Duration::ZERO, Duration::from_micros);
+        let sending =
+            (len as u64 * 1_000_000).checked_div(link.bytes_per_second).map_or(Duration::ZERO, Duration::from_micros);
         wire.free_at = wire.free_at.max(now) + sending;
         let mut due = wire.free_at + Duration::from_millis(dice.between(link.delay_ms));
         let mut held_back = |share| dice.chance(share).then(|| Duration::from_millis(dice.between(REORDER_DELAY_MS)));
-        let reordered = held_back(link.reordered);
-        let duplicate = held_back(link.duplicated);
+        let reordered = held_back(link.reorder_ppm);
+        let duplicate = held_back(link.duplicate_ppm);
         due += reordered.unwrap_or_default();
-        wire.under_way += 1 + u32::from(duplicate.is_some());
+        wire.in_flight += 1 + u32::from(duplicate.is_some());
         self.0.reordered.fetch_add(u64::from(reordered.is_some()), Ordering::Relaxed);
         self.0.duplicated.fetch_add(u64::from(duplicate.is_some()), Ordering::Relaxed);
         (Some(due), duplicate.map(|later| due + later))
     }
 
-    fn pass(&self, from: u8, to: u8, port: &Tun, packet: &[u8]) {
+    fn forward(&self, from: u8, to: u8, port: &Tun, packet: &[u8]) {
         let mut wires = self.wires();
         let wire = &mut wires[link_index(from, to)];
-        wire.under_way -= 1;
+        wire.in_flight -= 1;
         // A packet on a cut link never arrives, and a full interface drops packets, as real ones do.
         let passed = !wire.link.cut && port.try_send(packet).is_ok();
         let counter = if passed { &self.0.passed } else { &self.0.dropped };

@@ -43,7 +43,7 @@ pub(crate) struct PendingChange {
 
 impl PendingChange {
     fn begin(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> PendingChange {
-        let task = tokio::spawn(ask(endpoints, tls, change.clone()));
+        let task = tokio::spawn(request_change(endpoints, tls, change.clone()));
         PendingChange { change, task }
     }
 }
@@ -55,7 +55,7 @@ impl Drop for PendingChange {
 }
 
 /// Retries a change until it takes effect, and returns the view that contains it.
-pub(super) async fn ask(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> u64 {
+pub(super) async fn request_change(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> u64 {
     loop {
         for endpoint in &endpoints {
             // After a restore, the campaign itself ensures that a removed member grants no locks with its old data.
@@ -100,10 +100,10 @@ fn member_of(change: &MemberChange) -> u64 {
 
 /// The view that does not list this store, if the member's last log line reports it.
 pub(crate) fn removal_view_in_log(log: &str) -> Option<u64> {
-    log.lines().next_back().filter(|line| line.starts_with("lock-server: ")).and_then(dismissal)
+    log.lines().next_back().filter(|line| line.starts_with("lock-server: ")).and_then(removal_view)
 }
 
-fn dismissal(line: &str) -> Option<u64> {
+fn removal_view(line: &str) -> Option<u64> {
     let (_, reason) = line.split_once(" cannot continue, because it was ")?;
     let (_, view) = reason.split_once("(view ")?;
     view.split([',', ')']).next()?.parse().ok()
@@ -112,26 +112,26 @@ fn dismissal(line: &str) -> Option<u64> {
 impl Scene<'_> {
     /// Whether this log line reports the removal of a member whose change was requested.
     pub(crate) fn is_expected_removal(&self, id: u64, line: &str) -> bool {
-        self.asked_about.contains(&id) && dismissal(line).is_some()
+        self.change_targets.contains(&id) && removal_view(line).is_some()
     }
 
     /// Requests a change of the member list. Returns false if no change makes sense.
     pub(super) async fn change_list(&mut self, fault: Fault) -> Checked<bool> {
         let Some(change) = self.draw_change(fault).await else { return Ok(false) };
         let member = member_of(&change);
-        self.asked_about.insert(member);
+        self.change_targets.insert(member);
         let early = self.dice.chance(MILLION / 2);
         match change {
             MemberChange::Replace { .. } if early => {
                 self.kill(&[member]).await?;
                 self.wipe_store(member)?;
-                self.note(&format!("member {member} lost its store"));
+                self.log_event(&format!("member {member} lost its store"));
             }
             MemberChange::Add { .. } if early => self.launch(member)?,
             _ => {}
         }
-        self.note(&format!("asked for: {change:?}"));
-        self.errand = Some(PendingChange::begin(self.cluster.endpoints(), self.cluster.tls(), change));
+        self.log_event(&format!("asked for: {change:?}"));
+        self.pending_change = Some(PendingChange::begin(self.cluster.endpoints(), self.cluster.tls(), change));
         Ok(true)
     }
 
@@ -166,17 +166,17 @@ impl Scene<'_> {
     /// other faults must be over. If no change was requested, it returns immediately, so that the next fault hits
     /// members that are still busy.
     pub(super) async fn wait_for_change(&mut self) -> Checked<()> {
-        if self.errand.is_none() && self.dismissed.is_empty() {
+        if self.pending_change.is_none() && self.removed_in_view.is_empty() {
             return Ok(());
         }
-        if let Some(mut errand) = self.errand.take() {
+        if let Some(mut errand) = self.pending_change.take() {
             let what = format!("{:?}", errand.change);
             match timeout(GRACE, &mut errand.task).await {
                 Ok(Ok(view)) => {
                     self.changes += 1;
-                    self.note(&format!("made by view {view}: {what}"));
+                    self.log_event(&format!("made by view {view}: {what}"));
                 }
-                _ => self.note(&format!("given up: {what}")),
+                _ => self.log_event(&format!("given up: {what}")),
             }
         }
         self.follow_list().await
@@ -204,7 +204,7 @@ impl Scene<'_> {
             let served = self.active_view().await;
             self.wipe_removed_members(served.as_ref().map(|view| view.id))?;
             if let Some(view) = served {
-                self.cluster.list(member_ids(&view));
+                self.cluster.set_listed(member_ids(&view));
                 if self.only_listed_are_running().await? {
                     return Ok(());
                 }
@@ -244,10 +244,10 @@ impl Scene<'_> {
     /// Empties the stores of removed members if some member is active in the view that no longer lists them, or in a
     /// later one. Otherwise, restarts those members.
     fn wipe_removed_members(&mut self, served: Option<u64>) -> Checked<()> {
-        for (id, gone_in) in std::mem::take(&mut self.dismissed) {
+        for (id, gone_in) in std::mem::take(&mut self.removed_in_view) {
             if served.is_some_and(|view| view >= gone_in) {
                 self.wipe_store(id)?;
-                self.note(&format!("member {id}'s store was emptied"));
+                self.log_event(&format!("member {id}'s store was emptied"));
             } else {
                 self.launch(id)?;
             }

@@ -16,7 +16,7 @@ impl Scene<'_> {
     /// Makes the round's first step an outage, if the round is long enough and allows outages.
     pub(super) async fn begin_with_outage(&mut self, among: &[Fault]) -> Checked<()> {
         let outages: Vec<Fault> = among.iter().copied().filter(|fault| fault.is_outage()).collect();
-        if self.time >= ROUND_MIN { self.step(&outages).await } else { Ok(()) }
+        if self.fault_duration >= ROUND_MIN { self.step(&outages).await } else { Ok(()) }
     }
 
     /// Injects a fault for which [`Fault::is_outage`] is true.
@@ -40,7 +40,7 @@ impl Scene<'_> {
 
     /// A duration in ms that outlasts the leases of all clients and commands.
     pub(super) fn outage_ms(&mut self) -> u64 {
-        let lease_ms = self.crew.lease.max(LEASE_MIN).as_millis() as u64;
+        let lease_ms = self.client_config.lease.max(LEASE_MIN).as_millis() as u64;
         self.dice.between((lease_ms, lease_ms * 2))
     }
 }

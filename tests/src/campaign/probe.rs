@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const LEASE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-struct Served {
+struct Progress {
     count: AtomicU64,
     stop: AtomicBool,
     gap: Mutex<Gap>,
@@ -24,40 +24,40 @@ struct Served {
 
 #[derive(Debug)]
 struct Gap {
-    last: Instant,
+    last_served_at: Instant,
     longest: Duration,
 }
 
 /// Keeps acquiring new, uncontended locks, each of which needs a commit.
 #[derive(Debug)]
 pub(crate) struct Probe {
-    served: Arc<Served>,
+    progress: Arc<Progress>,
     task: JoinHandle<()>,
 }
 
 impl Probe {
     pub(crate) fn start(builder: Builder, lease: Duration) -> Probe {
-        let gap = Mutex::new(Gap { last: Instant::now(), longest: Duration::ZERO });
-        let served = Arc::new(Served { count: AtomicU64::new(0), stop: AtomicBool::new(false), gap });
+        let gap = Mutex::new(Gap { last_served_at: Instant::now(), longest: Duration::ZERO });
+        let served = Arc::new(Progress { count: AtomicU64::new(0), stop: AtomicBool::new(false), gap });
         let task = tokio::spawn(Arc::clone(&served).run(builder, lease));
-        Probe { served, task }
+        Probe { progress: served, task }
     }
 
     /// Number of locks acquired so far.
     pub(crate) fn count(&self) -> u64 {
-        self.served.count.load(Ordering::Relaxed)
+        self.progress.count.load(Ordering::Relaxed)
     }
 
     /// Stops the probe, and returns the longest period without service.
     pub(crate) async fn end(self) -> Duration {
-        self.served.stop.store(true, Ordering::Relaxed);
+        self.progress.stop.store(true, Ordering::Relaxed);
         drop(self.task.await);
-        let gap = self.served.gap.lock().unwrap_or_else(PoisonError::into_inner);
-        gap.longest.max(gap.last.elapsed())
+        let gap = self.progress.gap.lock().unwrap_or_else(PoisonError::into_inner);
+        gap.longest.max(gap.last_served_at.elapsed())
     }
 }
 
-impl Served {
+impl Progress {
     async fn run(self: Arc<Self>, builder: Builder, lease: Duration) {
         let goes_on = || !self.stop.load(Ordering::Relaxed);
         let mut number = 0_u64;
@@ -72,7 +72,7 @@ impl Served {
                     Err(AcquireError::Timeout { .. }) => continue,
                     Err(_) => break,
                 }
-                self.note();
+                self.record_grant();
                 sleep(PAUSE).await;
             }
             // If the close is not confirmed, the session ends when its lease expires.
@@ -80,10 +80,10 @@ impl Served {
         }
     }
 
-    fn note(&self) {
+    fn record_grant(&self) {
         self.count.fetch_add(1, Ordering::Relaxed);
         let mut gap = self.gap.lock().unwrap_or_else(PoisonError::into_inner);
-        gap.longest = gap.longest.max(gap.last.elapsed());
-        gap.last = Instant::now();
+        gap.longest = gap.longest.max(gap.last_served_at.elapsed());
+        gap.last_served_at = Instant::now();
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::fault::Fault;
 use super::kill_loops::summary;
-use crate::lab::Return;
+use crate::lab::StartReport;
 
 /// The grants to the clients of one language.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,13 +59,13 @@ pub struct Report {
     /// Rounds with network threads.
     pub with_threads: u64,
     /// Acquires rejected by a quota.
-    pub beyond_quota: u64,
+    pub quota_rejections: u64,
     /// Reservation requests and extensions that received a guarantee.
     pub guarantees: u64,
     /// Grants to the borrowers of reservations.
     pub borrowings: u64,
     /// Hot-lock acquisitions that Rust clients served from their cache.
-    pub hot_uses: u64,
+    pub hot_acquisitions: u64,
     /// How many times each fault was injected.
     pub faults: BTreeMap<Fault, u64>,
     /// Operations in the checked histories.
@@ -79,9 +79,9 @@ pub struct Report {
     /// Commands run under `lockctl run`.
     pub runs: Runs,
     /// Locks that the probe acquired.
-    pub probed: u64,
+    pub probe_grants: u64,
     /// Passed checks that a client is served during short pauses, or during and after a lasting fault.
-    pub endured: u64,
+    pub availability_checks: u64,
     /// Sessions that clients opened.
     pub sessions: u64,
     /// Rounds whose history was too long for the search.
@@ -89,25 +89,25 @@ pub struct Report {
     /// Rounds, by Porcupine's verdict.
     pub porcupine: BTreeMap<&'static str, u64>,
     /// Writes that the stores accepted.
-    pub written: u64,
+    pub accepted_writes: u64,
     /// Requests that the stores rejected because their grant had ended.
-    pub refused: u64,
+    pub rejected_requests: u64,
     /// Number of views.
     pub views: u64,
     /// Packets that the switch forwarded.
-    pub passed: u64,
+    pub forwarded_packets: u64,
     /// Packets that it dropped.
-    pub dropped: u64,
+    pub dropped_packets: u64,
     /// Packets that it duplicated.
-    pub duplicated: u64,
+    pub duplicated_packets: u64,
     /// Packets that it delayed.
-    pub reordered: u64,
+    pub reordered_packets: u64,
     /// Member list changes.
     pub changes: u64,
     /// Member starts.
     pub starts: u64,
     /// The members' startup reports from kill loops.
-    pub returns: Vec<Return>,
+    pub start_reports: Vec<StartReport>,
     /// Longest time without service, as seen by the probe.
     pub longest_gap: Duration,
     /// Longest time from the end of all faults until all members were in sync.
@@ -139,26 +139,26 @@ impl Report {
         self.operations += other.operations;
         self.with_tls += other.with_tls;
         self.with_threads += other.with_threads;
-        self.beyond_quota += other.beyond_quota;
+        self.quota_rejections += other.quota_rejections;
         self.guarantees += other.guarantees;
         self.borrowings += other.borrowings;
-        self.hot_uses += other.hot_uses;
+        self.hot_acquisitions += other.hot_acquisitions;
         self.calls += other.calls;
         self.grants += other.grants;
-        self.probed += other.probed;
-        self.endured += other.endured;
+        self.probe_grants += other.probe_grants;
+        self.availability_checks += other.availability_checks;
         self.sessions += other.sessions;
         self.undecided += other.undecided;
-        self.written += other.written;
-        self.refused += other.refused;
+        self.accepted_writes += other.accepted_writes;
+        self.rejected_requests += other.rejected_requests;
         self.views += other.views;
-        self.passed += other.passed;
-        self.dropped += other.dropped;
-        self.duplicated += other.duplicated;
-        self.reordered += other.reordered;
+        self.forwarded_packets += other.forwarded_packets;
+        self.dropped_packets += other.dropped_packets;
+        self.duplicated_packets += other.duplicated_packets;
+        self.reordered_packets += other.reordered_packets;
         self.changes += other.changes;
         self.starts += other.starts;
-        self.returns.extend_from_slice(&other.returns);
+        self.start_reports.extend_from_slice(&other.start_reports);
         self.longest_gap = self.longest_gap.max(other.longest_gap);
         self.longest_convergence = self.longest_convergence.max(other.longest_convergence);
     }
@@ -182,22 +182,22 @@ impl fmt::Display for Report {
             self.calls,
             self.grants,
             self.sessions,
-            self.written,
-            self.refused,
-            self.probed,
-            self.endured,
+            self.accepted_writes,
+            self.rejected_requests,
+            self.probe_grants,
+            self.availability_checks,
             self.views,
             self.changes,
             self.starts,
-            self.passed,
-            self.dropped,
-            self.duplicated,
-            self.reordered,
+            self.forwarded_packets,
+            self.dropped_packets,
+            self.duplicated_packets,
+            self.reordered_packets,
             self.longest_gap,
             self.longest_convergence
         )?;
         write!(f, "; {} rounds with TLS, {} with network threads", self.with_tls, self.with_threads)?;
-        write!(f, "; {} refusals by a quota, {} uses of hot locks", self.beyond_quota, self.hot_uses)?;
+        write!(f, "; {} refusals by a quota, {} uses of hot locks", self.quota_rejections, self.hot_acquisitions)?;
         write!(f, "; reservations: {} promises, {} borrowings", self.guarantees, self.borrowings)?;
         for (verdict, count) in &self.porcupine {
             write!(f, "; Porcupine: {count} {verdict}")?;
@@ -209,6 +209,6 @@ impl fmt::Display for Report {
         if started > 0 {
             write!(f, "; lockctl: {started} commands, {resumed} resumed, {lost} lost")?;
         }
-        if self.returns.is_empty() { Ok(()) } else { write!(f, "; {}", summary(&self.returns)) }
+        if self.start_reports.is_empty() { Ok(()) } else { write!(f, "; {}", summary(&self.start_reports)) }
     }
 }

@@ -53,8 +53,8 @@ struct Guarantee {
     holder: String,
     source: Source,
     token: FencingToken,
-    sent: Instant,
-    answered: Instant,
+    sent_at: Instant,
+    answered_at: Instant,
     until: Instant,
 }
 
@@ -79,7 +79,7 @@ impl Reservers {
     pub(super) async fn end(self) -> Checked<(u64, u64)> {
         let healed = Instant::now();
         let is_served = |name: &&str| {
-            let is_new = |it: &Guarantee| it.source == Source::Reservation && it.sent > healed;
+            let is_new = |it: &Guarantee| it.source == Source::Reservation && it.sent_at > healed;
             self.shared.state().guarantees.iter().any(|it| it.name.as_str() == *name && is_new(it))
         };
         while !NAMES.iter().all(is_served) {
@@ -116,10 +116,10 @@ pub(super) async fn check_nothing_reserved_until(builder: Builder, end: Instant)
 fn check(guarantees: &[Guarantee]) -> Result<(), String> {
     for (index, later) in guarantees.iter().enumerate() {
         for earlier in guarantees[..index].iter().filter(|it| it.name == later.name) {
-            let is_ordered = earlier.answered < later.sent;
+            let is_ordered = earlier.answered_at < later.sent_at;
             // A late answer can report a grant that had already ended before the earlier answer.
-            let is_granted_later = later.token >= earlier.token || later.answered < later.until;
-            if earlier.holder != later.holder && is_granted_later && later.answered < earlier.until {
+            let is_granted_later = later.token >= earlier.token || later.answered_at < later.until;
+            if earlier.holder != later.holder && is_granted_later && later.answered_at < earlier.until {
                 return Err(format!("a lock is promised to two holders at once: {earlier:?} and {later:?}"));
             }
             let may_repeat =
@@ -241,7 +241,15 @@ impl Shared {
         let name = take.names[0].clone();
         let holder = take.holder.clone();
         let mut state = self.state();
-        state.guarantees.push(Guarantee { name, holder, source, token, sent, answered: Instant::now(), until });
+        state.guarantees.push(Guarantee {
+            name,
+            holder,
+            source,
+            token,
+            sent_at: sent,
+            answered_at: Instant::now(),
+            until,
+        });
     }
 
     fn stop_relying(&self, take: &Take, source: Source) {
@@ -265,8 +273,8 @@ mod tests {
             holder: holder.to_owned(),
             source: Source::Reservation,
             token: FencingToken(token),
-            sent: at(sent),
-            answered: at(sent + 1),
+            sent_at: at(sent),
+            answered_at: at(sent + 1),
             until: at(sent + 5),
         };
         let after_alice = |later| check(&[guarantee("alice", 5, 0), later]);

@@ -13,7 +13,7 @@ use super::fleet::{DEADLINE, wait_until_all_granted};
 use super::ground::{client_node, member_node};
 use super::nemesis::Scene;
 use super::network::Link;
-use super::operator::ask;
+use super::operator::request_change;
 use super::reservers::check_nothing_reserved_until;
 use crate::lab::{Checked, Failure};
 
@@ -36,7 +36,7 @@ impl Scene<'_> {
         let replicas = others.iter().filter(|id| !self.cluster.places()[id].witness).count();
         let survivor = others.remove(self.dice.index(replicas));
         *self.faults.entry(fault).or_default() += 1;
-        self.note(&format!("{fault}: on member {survivor}"));
+        self.log_event(&format!("{fault}: on member {survivor}"));
         let mut wait = self.cluster.restore(survivor, MAX_LEASE)?;
         let waits_until = Instant::now() + wait;
         self.launch(survivor)?;
@@ -59,7 +59,7 @@ impl Scene<'_> {
             wait = wait.max(self.cluster.restore(others[0], MAX_LEASE)?);
             others[1..].iter().try_for_each(|id| self.wipe_store(*id))?;
         }
-        self.note(&format!("members {others:?} start"));
+        self.log_event(&format!("members {others:?} start"));
         others.iter().try_for_each(|id| self.launch(*id))?;
         sleep(if fault == Fault::RestoreAlone { OVERLAP } else { wait + OVERLAP }).await;
 
@@ -71,10 +71,10 @@ impl Scene<'_> {
             wait = self.cluster.restore(survivor, wait)?;
             self.launch(survivor)?;
         }
-        if let Some(network) = self.ground.network() {
+        if let Some(network) = self.testbed.network() {
             network.heal();
         }
-        self.note(&format!("members {others:?} start without their data"));
+        self.log_event(&format!("members {others:?} start without their data"));
         for member in others {
             if fault == Fault::RestoreAlone {
                 let address = self.cluster.endpoint(member);
@@ -87,25 +87,25 @@ impl Scene<'_> {
         self.converge().await?;
         sleep(if fault == Fault::RestoreAlone { Duration::ZERO } else { wait }).await;
         let clients: Vec<u64> = self.clients.iter().map(|client| client.number()).collect();
-        wait_until_all_granted(&self.crew.books, &clients).await
+        wait_until_all_granted(&self.client_config.reports, &clients).await
     }
 
     /// Cuts off this member together with the first few clients.
     fn partition_off(&self, member: u64) {
-        if let Some(network) = self.ground.network() {
+        if let Some(network) = self.testbed.network() {
             let members: Vec<u8> = self.cluster.listed().iter().copied().map(member_node).collect();
             let clients: Vec<u8> = (0..self.clients.len()).map(client_node).collect();
             let is_here = |node| node == member_node(member) || clients[..MINORITY_CLIENTS].contains(&node);
             let nodes = Nodes { members: &members, clients: &clients };
             let cut = Link { cut: true, ..Link::default() };
-            network.shape(&nodes.with(cut, |from, to| is_here(from) != is_here(to)));
+            network.set_faults(&nodes.with(cut, |from, to| is_here(from) != is_here(to)));
         }
     }
 
     async fn apply_change(&mut self, change: MemberChange) -> Checked<()> {
-        let asked = ask(self.cluster.endpoints(), self.cluster.tls(), change.clone());
+        let asked = request_change(self.cluster.endpoints(), self.cluster.tls(), change.clone());
         let view = timeout(DEADLINE, asked).await.map_err(|_| Failure::Wrong(format!("not made: {change:?}")))?;
-        self.note(&format!("made by view {view}: {change:?}"));
+        self.log_event(&format!("made by view {view}: {change:?}"));
         Ok(())
     }
 }

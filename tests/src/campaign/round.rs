@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::commands::Commands;
 use super::fault::Fault;
 use super::fleet::{ClientConfig, SharedReports, wait_until_all_granted};
-use super::ground::{CLIENTS, Ground};
+use super::ground::{CLIENTS, Testbed};
 use super::kill_loops::KillLoops;
 use super::languages::Languages;
 use super::many_clients::{self, ManyClients};
@@ -23,7 +23,7 @@ use super::probe::{self, Probe};
 use super::report::{Report, Runs};
 use super::reservers::Reservers;
 use super::restores;
-use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, last_words, views};
+use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, log_tail, views};
 use crate::simulator::dice::Dice;
 
 /// Minimum and maximum number of locks.
@@ -62,7 +62,7 @@ pub struct RoundSettings {
     /// Faults to inject. Empty for all.
     pub only: Vec<Fault>,
     /// Duration of the random faults.
-    pub time: Duration,
+    pub fault_duration: Duration,
     /// Kill loops that run before the random faults.
     pub kill_loops: Option<KillLoops>,
     /// Whether to print each fault.
@@ -83,7 +83,7 @@ struct Setup {
 #[derive(Debug)]
 pub struct Violation {
     /// What was violated, in one line.
-    pub what: String,
+    pub description: String,
     /// Directory with its history and logs.
     pub evidence: PathBuf,
 }
@@ -92,14 +92,14 @@ pub struct Violation {
 ///
 /// # Errors
 /// Fails if the service violates an invariant, or if the round cannot be set up.
-pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Report, Violation> {
+pub async fn run_round(settings: &RoundSettings, ground: &Testbed) -> Result<Report, Violation> {
     let mut dice = Dice::new(settings.seed);
     let size = settings.members.unwrap_or(*dice.pick(&[1, 3, 3, 3, 5, 5]));
     let has_tls = settings.tls.unwrap_or(dice.below(2) == 0);
     let threads = settings.network_threads.unwrap_or(*dice.pick(&[0, 0, 1, 3]));
     let mut scene = match create_scene(settings, ground, Setup { size, has_tls, threads }, &mut dice).await {
         Ok(scene) => scene,
-        Err(failure) => return Err(Violation { what: failure.to_string(), evidence: PathBuf::new() }),
+        Err(failure) => return Err(Violation { description: failure.to_string(), evidence: PathBuf::new() }),
     };
     let traffic = || ground.network().map(Network::traffic).unwrap_or_default();
     let before = traffic();
@@ -111,10 +111,10 @@ pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Repo
     let outcome = outcome.map(|report| Report {
         with_tls: has_tls.into(),
         with_threads: (threads > 0).into(),
-        passed: after.passed - before.passed,
-        dropped: after.dropped - before.dropped,
-        duplicated: after.duplicated - before.duplicated,
-        reordered: after.reordered - before.reordered,
+        forwarded_packets: after.passed - before.passed,
+        dropped_packets: after.dropped - before.dropped,
+        duplicated_packets: after.duplicated - before.duplicated,
+        reordered_packets: after.reordered - before.reordered,
         ..report
     });
     outcome.map_err(|failure| {
@@ -126,24 +126,24 @@ pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Repo
         if let Err(error) = save_evidence(&evidence, &what, &scene) {
             eprintln!("the data of the failed round cannot be stored in {}: {error}", evidence.display());
         }
-        Violation { what, evidence }
+        Violation { description: what, evidence }
     })
 }
 
 async fn create_scene<'a>(
     settings: &RoundSettings,
-    ground: &'a Ground,
+    ground: &'a Testbed,
     setup: Setup,
     dice: &mut Dice,
 ) -> Checked<Scene<'a>> {
     let Setup { size, has_tls, threads } = setup;
     let witness = settings.witness.unwrap_or(dice.below(3) == 0) && size >= 3;
     let mut cluster = Cluster::new(&settings.server, ground.places(size, witness)?)?;
-    cluster.list(1..=size);
+    cluster.set_listed(1..=size);
     cluster.set_durability(settings.durability.unwrap_or(draw_mode(dice)))?;
     cluster.add_flag(&format!("--network-threads={threads}"));
     if has_tls {
-        cluster.secure_with_quotas(many_clients::QUOTA)?;
+        cluster.enable_tls_with_quotas(many_clients::QUOTA)?;
     }
     let disks = ground.disks(&cluster, dice)?;
     cluster.pipe_outputs()?;
@@ -155,15 +155,15 @@ async fn create_scene<'a>(
         locks: dice.between(LOCKS),
         is_calm: false,
         languages: settings.languages.clone(),
-        books: SharedReports::default(),
+        reports: SharedReports::default(),
     };
     let mut scene = Scene::new(ground, disks, cluster, Hosts::new()?, crew, Dice::new(dice.number()));
     scene.verbose = settings.verbose;
-    scene.time = settings.time;
+    scene.fault_duration = settings.fault_duration;
     (1..=size).try_for_each(|id| scene.launch(id))?;
     if let Err(failure) = scene.cluster.agree_on_any_view().await {
         drop(scene);
-        return Err(Failure::Wrong(format!("{failure}\n{}", last_words())));
+        return Err(Failure::Wrong(format!("{failure}\n{}", log_tail())));
     }
     Ok(scene)
 }
@@ -176,15 +176,15 @@ fn draw_mode(dice: &mut Dice) -> Durability {
 }
 
 async fn inject_faults(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clients: bool) -> Checked<Report> {
-    let books = scene.crew.books.clone();
+    let books = scene.client_config.reports.clone();
     let many_clients =
-        if has_many_clients { Some(ManyClients::gather(&scene.cluster, books.clone()).await?) } else { None };
+        if has_many_clients { Some(ManyClients::start(&scene.cluster, books.clone()).await?) } else { None };
     for slot in 0..usize::from(CLIENTS) {
         let client = scene.start_client(slot)?;
         scene.clients.push(client);
     }
     let commands = settings.lockctl.as_deref().map(|lockctl| Commands::start(lockctl, scene)).transpose()?;
-    let in_namespaces = scene.ground.network().is_some();
+    let in_namespaces = scene.testbed.network().is_some();
     let all = if settings.only.is_empty() { Fault::value_variants() } else { settings.only.as_slice() };
     let mut among: Vec<Fault> =
         all.iter().copied().filter(|fault| in_namespaces || !fault.is_network_fault()).collect();
@@ -197,7 +197,7 @@ async fn inject_faults(settings: &RoundSettings, scene: &mut Scene<'_>, has_many
         Some(loops) => scene.kill_loops(loops).await?,
         None => Vec::new(),
     };
-    let until = Instant::now() + settings.time;
+    let until = Instant::now() + settings.fault_duration;
     scene.begin_with_outage(&among).await?;
     while Instant::now() < until && !among.is_empty() {
         scene.step(&among).await?;
@@ -205,7 +205,7 @@ async fn inject_faults(settings: &RoundSettings, scene: &mut Scene<'_>, has_many
             return Err(Failure::Wrong(violation));
         }
     }
-    scene.note("all faults are over");
+    scene.log_event("all faults are over");
     let healed_at = Instant::now();
     scene.converge().await?;
     let anywhere = views(1..=u64::MAX, scene.cluster.listed().iter().copied());
@@ -230,7 +230,7 @@ async fn inject_faults(settings: &RoundSettings, scene: &mut Scene<'_>, has_many
         None => Runs::default(),
     };
     for client in std::mem::take(&mut scene.clients) {
-        client.ended().await?;
+        client.wait_for_exit().await?;
     }
     let beyond_quota = match many_clients {
         Some(many_clients) => many_clients.end().await?,
@@ -239,10 +239,10 @@ async fn inject_faults(settings: &RoundSettings, scene: &mut Scene<'_>, has_many
     let (guarantees, borrowings) = reservers.end().await?;
     let probed = probe.count();
     let longest_gap = probe.end().await;
-    scene.cluster.settle(&anywhere).await?;
+    scene.cluster.agree_on_state(&anywhere).await?;
     check_logs(scene)?;
     let (operations, undecided) = books.check().await?;
-    let history = books.open().calls.end();
+    let history = books.open().calls.into_history();
     let verdicts = match &settings.porcupine {
         Some(program) => [(porcupine::check(program, &history).await?, 1)].into(),
         None => BTreeMap::new(),
@@ -255,23 +255,23 @@ async fn inject_faults(settings: &RoundSettings, scene: &mut Scene<'_>, has_many
         operations,
         calls: book.calls.count,
         grants: book.calls.grants,
-        probed,
-        beyond_quota,
+        probe_grants: probed,
+        quota_rejections: beyond_quota,
         guarantees,
         borrowings,
-        hot_uses: book.hot_uses,
-        endured: scene.endured,
+        hot_acquisitions: book.hot_acquisitions,
+        availability_checks: scene.availability_checks,
         sessions: book.sessions.len() as u64,
         undecided: undecided.into(),
         porcupine: verdicts,
         usage: book.usage.clone(),
         runs,
-        written: book.stores.written,
-        refused: book.stores.refused,
+        accepted_writes: book.stores.accepted_writes,
+        rejected_requests: book.stores.rejected_requests,
         views: agreed.view,
         changes: scene.changes,
         starts: scene.starts,
-        returns,
+        start_reports: returns,
         longest_gap,
         longest_convergence: converged,
         ..Report::default()
@@ -284,7 +284,7 @@ async fn check_all_clients_served(scene: &Scene<'_>, books: &SharedReports) -> C
 }
 
 fn check_logs(scene: &Scene<'_>) -> Checked<()> {
-    for id in scene.cluster.places().keys().filter(|id| !scene.starved.contains(id)) {
+    for id in scene.cluster.places().keys().filter(|id| !scene.had_full_disk.contains(id)) {
         let log = fs::read_to_string(scene.cluster.log(*id))?;
         check_log(*id, &log, |line| scene.is_expected_removal(*id, line))?;
     }
@@ -304,9 +304,9 @@ fn check_log(id: u64, log: &str, is_expected: impl Fn(&str) -> bool) -> Checked<
 fn save_evidence(evidence: &Path, what: &str, scene: &Scene<'_>) -> std::io::Result<()> {
     fs::create_dir_all(evidence)?;
     fs::write(evidence.join("what.txt"), format!("{what}\n\n{}\n", scene.log.join("\n")))?;
-    let mut book = scene.crew.books.open();
+    let mut book = scene.client_config.reports.open();
     fs::write(evidence.join("sessions.txt"), format!("sessions and their clients: {:?}\n", book.sessions))?;
-    book.calls.end().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
+    book.calls.into_history().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
     for id in scene.cluster.places().keys() {
         scene.cluster.unblock_output(*id);
         fs::copy(scene.cluster.log(*id), evidence.join(format!("member-{id}.log")))?;

@@ -41,12 +41,12 @@ impl Scene<'_> {
         }
         *self.faults.entry(fault).or_default() += 1;
         let holder = self.cluster.client().name("holder").lease(LEASE).connect_timeout(DEADLINE).connect().await?;
-        let name = format!("paused/{}", self.endured);
+        let name = format!("paused/{}", self.availability_checks);
         let guard = holder.acquire_timeout(name, Mode::Exclusive, DEADLINE).await?;
 
         self.pause_until_settled(fault, &guard).await?;
 
-        self.endured += 1;
+        self.availability_checks += 1;
         drop(guard);
         // If the close is not confirmed, the session ends when its lease expires.
         drop(holder.close().await);
@@ -60,7 +60,7 @@ impl Scene<'_> {
         let mut pauses_in_view = 0;
         for number in 0..PAUSES_MAX {
             let victims = self.choose_victims(fault, number, view.primary);
-            self.note(&format!("{fault}: members {victims:?} in view {}", view.id));
+            self.log_event(&format!("{fault}: members {victims:?} in view {}", view.id));
             self.pause_briefly(&victims).await?;
             sleep(Duration::from_millis(self.dice.between(GAP_MS))).await;
             self.handle_exits()?;
@@ -78,7 +78,7 @@ impl Scene<'_> {
             // Without a renewal, a valid guard would only show that its lease is long.
             let is_renewed = Instant::now() + guard.valid_for() > first_lease_end + RENEWAL_MIN;
             if pauses_in_view >= SETTLED_PAUSES && is_renewed {
-                self.note(&format!("settled after {} pauses and {} views", number + 1, view.id - first_view));
+                self.log_event(&format!("settled after {} pauses and {} views", number + 1, view.id - first_view));
                 return Ok(());
             }
         }

@@ -20,19 +20,22 @@ const RUNNING: &str = "run";
 
 /// The features that the namespaces support.
 #[derive(Clone, Copy, Debug)]
-pub struct Space {
+pub struct NamespaceFeatures {
     /// Processes can have clocks with a constant offset from the machine's.
-    pub clocks: bool,
+    pub has_clock_offsets: bool,
     /// A file can be mounted as a disk.
-    pub loops: bool,
+    pub has_loop_devices: bool,
 }
 
-impl Space {
+impl NamespaceFeatures {
     /// The missing features, each with the reason.
     pub fn missing(self) -> impl Iterator<Item = &'static str> {
         let all = [
-            (self.clocks, "clocks that differ between members: time namespaces cannot be made here"),
-            (self.loops, "disks with a file system of their own: there is no /dev/loop-control, or no mkfs.ext4"),
+            (self.has_clock_offsets, "clocks that differ between members: time namespaces cannot be made here"),
+            (
+                self.has_loop_devices,
+                "disks with a file system of their own: there is no /dev/loop-control, or no mkfs.ext4",
+            ),
             (has_shared_memory(), "logs in shared memory (ring): there is no /dev/shm"),
         ];
         all.into_iter().filter(|(is_there, _)| !is_there).map(|(_, what)| what)
@@ -43,7 +46,7 @@ impl Space {
 #[derive(Debug)]
 pub enum Entered {
     /// The process runs inside the namespaces.
-    Inside(Space),
+    Inside(NamespaceFeatures),
     /// Namespaces are unavailable, for the given reason.
     Impossible(String),
 }
@@ -89,7 +92,7 @@ fn reexec_in_namespaces() -> String {
 }
 
 /// Prepares the new namespaces and detects their features.
-fn prepare_namespaces() -> Checked<Space> {
+fn prepare_namespaces() -> Checked<NamespaceFeatures> {
     run("mount", &["-t", "tmpfs", "none", "/run"])?;
     if has_shared_memory() {
         run("mount", &["-t", "tmpfs", "none", "/dev/shm"])?;
@@ -100,7 +103,7 @@ fn prepare_namespaces() -> Checked<Space> {
     drop(tried.map_err(|error| Failure::Wrong(format!("/dev/net/tun: {error}")))?);
     let clocks = run("unshare", &["--time", "--boottime", "1000", "--monotonic", "1000", "true"]).is_ok();
     let loops = Path::new("/dev/loop-control").exists() && run("mkfs.ext4", &["-V"]).is_ok();
-    Ok(Space { clocks, loops })
+    Ok(NamespaceFeatures { has_clock_offsets: clocks, has_loop_devices: loops })
 }
 
 /// Moves an interface with this address into a new network namespace.
@@ -113,7 +116,7 @@ pub(crate) fn move_into_namespace(name: &str, interface: &str, address: &str) ->
 }
 
 /// The command-line prefix that runs a command in a network namespace.
-pub(crate) fn entrance(name: &str) -> Vec<String> {
+pub(crate) fn command_prefix(name: &str) -> Vec<String> {
     ["nsenter".to_owned(), format!("--net=/run/netns/{name}"), "--".to_owned()].into()
 }
 

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::diary::{Ask, Store, Value};
+use super::diary::{Store, StoreRequest, Value};
 
 /// A counter and its last writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,9 +33,9 @@ pub(crate) struct Stores {
     counters: BTreeMap<(Store, u64), Counter>,
     sets: BTreeMap<u64, Set>,
     /// Accepted writes.
-    pub(crate) written: u64,
+    pub(crate) accepted_writes: u64,
     /// Requests that were rejected because of their time or token.
-    pub(crate) refused: u64,
+    pub(crate) rejected_requests: u64,
 }
 
 impl Stores {
@@ -43,14 +43,14 @@ impl Stores {
     ///
     /// # Errors
     /// Fails if the service violated its guarantee.
-    pub(crate) fn serve(&mut self, client: u64, ask: &Ask, now: u64) -> Result<Option<Value>, String> {
+    pub(crate) fn serve(&mut self, client: u64, ask: &StoreRequest, now: u64) -> Result<Option<Value>, String> {
         let counter = self.counters.entry((ask.store, ask.lock)).or_default();
         let late = if ask.store == Store::Fenced { ask.token < counter.greatest_token } else { now >= ask.until };
         if late {
-            self.refused += 1;
+            self.rejected_requests += 1;
             return Ok(None);
         }
-        self.written += u64::from(ask.replace.is_some());
+        self.accepted_writes += u64::from(ask.replace.is_some());
         if ask.store == Store::Set {
             let set = self.sets.entry(ask.lock).or_default();
             if let Some(read) = &ask.replace {
@@ -90,8 +90,8 @@ impl Stores {
 mod tests {
     use super::*;
 
-    fn ask(store: Store, token: u64, until: u64, replace: Option<u64>) -> Ask {
-        Ask { op: token, lock: 0, token, until, store, replace: replace.map(|read| vec![read]) }
+    fn ask(store: Store, token: u64, until: u64, replace: Option<u64>) -> StoreRequest {
+        StoreRequest { op: token, lock: 0, token, until, store, replace: replace.map(|read| vec![read]) }
     }
 
     fn holds(value: u64) -> Result<Option<Value>, String> {
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn a_write_of_an_outdated_set_loses_the_elements_added_in_between() {
         let mut stores = Stores::default();
-        let add = |op, read: &Value| Ask { op, replace: Some(read.clone()), ..ask(Store::Set, 1, 9, None) };
+        let add = |op, read: &Value| StoreRequest { op, replace: Some(read.clone()), ..ask(Store::Set, 1, 9, None) };
         let empty = Value::new();
         let one = stores.serve(1, &add(1, &empty), 0).expect("it judges nothing").expect("in time");
         stores.serve(2, &add(1, &one), 0).expect("it judges nothing");

@@ -19,24 +19,24 @@ const DRAIN_TIME: Duration = Duration::from_millis(200);
 
 /// Expected view.
 #[derive(Clone, Debug)]
-pub struct Expected {
+pub struct ExpectedView {
     view: RangeInclusive<u64>,
     primary: Vec<u64>,
 }
 
 /// The view with this number, with one of these members as primary and all members in sync.
-pub fn view(number: u64, primary: impl IntoIterator<Item = u64>) -> Expected {
+pub fn view(number: u64, primary: impl IntoIterator<Item = u64>) -> ExpectedView {
     views(number..=number, primary)
 }
 
 /// Like [`view`], with any number in this range.
-pub fn views(numbers: RangeInclusive<u64>, primary: impl IntoIterator<Item = u64>) -> Expected {
-    Expected { view: numbers, primary: primary.into_iter().collect() }
+pub fn views(numbers: RangeInclusive<u64>, primary: impl IntoIterator<Item = u64>) -> ExpectedView {
+    ExpectedView { view: numbers, primary: primary.into_iter().collect() }
 }
 
 /// The view that the members agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Agreed {
+pub struct AgreedView {
     /// Number of the view.
     pub view: u64,
     /// Its primary.
@@ -49,7 +49,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if they do not agree in time.
-    pub async fn agree_on_any_view(&self) -> Checked<Agreed> {
+    pub async fn agree_on_any_view(&self) -> Checked<AgreedView> {
         self.agree(&views(1..=u64::MAX, self.listed().iter().copied())).await
     }
 
@@ -57,7 +57,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails on a different view or primary, on two members with different states, or on a timeout.
-    pub async fn agree(&self, expected: &Expected) -> Checked<Agreed> {
+    pub async fn agree(&self, expected: &ExpectedView) -> Checked<AgreedView> {
         self.await_agreement(&self.live(), expected, false).await
     }
 
@@ -65,7 +65,7 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`Cluster::agree`].
-    pub async fn agree_among(&self, members: &[u64], expected: &Expected) -> Checked<Agreed> {
+    pub async fn agree_among(&self, members: &[u64], expected: &ExpectedView) -> Checked<AgreedView> {
         self.await_agreement(members, expected, false).await
     }
 
@@ -74,7 +74,7 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`Cluster::agree`].
-    pub async fn settle(&self, expected: &Expected) -> Checked<Agreed> {
+    pub async fn agree_on_state(&self, expected: &ExpectedView) -> Checked<AgreedView> {
         self.await_agreement(&self.live(), expected, true).await
     }
 
@@ -97,7 +97,7 @@ impl Cluster {
         wrong(format!("within {DEADLINE:?} no member knew view {number}"))
     }
 
-    async fn await_agreement(&self, among: &[u64], expected: &Expected, with_state: bool) -> Checked<Agreed> {
+    async fn await_agreement(&self, among: &[u64], expected: &ExpectedView, with_state: bool) -> Checked<AgreedView> {
         let deadline = Instant::now() + DEADLINE;
         let mut states = States::default();
         loop {
@@ -131,9 +131,9 @@ impl Cluster {
     fn judge(
         &self,
         count: usize,
-        expected: &Expected,
+        expected: &ExpectedView,
         statuses: &BTreeMap<u64, MemberStatus>,
-    ) -> Checked<Option<Agreed>> {
+    ) -> Checked<Option<AgreedView>> {
         let views: Vec<_> = statuses.values().filter_map(|status| status.view.as_ref()).collect();
         if views.iter().any(|view| view.id > *expected.view.end()) {
             return disturbed(format!(
@@ -165,7 +165,7 @@ impl Cluster {
         let all_in_sync = first.in_sync == in_sync;
         if is_last && !(primary_fits && all_in_sync) {
             // An extra view change also ends up here, because the expected number then belongs to a different view.
-            let Expected { primary, .. } = expected;
+            let ExpectedView { primary, .. } = expected;
             return disturbed(format!(
                 "expected one of {primary:?} as primary and {in_sync:?} in sync: {}",
                 describe_statuses(statuses)
@@ -174,7 +174,7 @@ impl Cluster {
         if !primary_fits || !all_in_sync {
             return Ok(None);
         }
-        Ok(Some(Agreed { view: first.id, primary: first.primary }))
+        Ok(Some(AgreedView { view: first.id, primary: first.primary }))
     }
 
     /// Checks for a while that the view does not change and nothing is committed.
@@ -190,7 +190,11 @@ impl Cluster {
             for (id, now) in self.statuses().await {
                 let Some(then) = before.get(&id) else { continue };
                 if view_of(&now) != view_of(then) || now.commit_op != then.commit_op {
-                    return wrong(format!("member {id} went from {} to {} without a majority", line(then), line(&now)));
+                    return wrong(format!(
+                        "member {id} went from {} to {} without a majority",
+                        describe_status(then),
+                        describe_status(&now)
+                    ));
                 }
             }
             sleep(POLL).await;
@@ -248,14 +252,14 @@ impl Cluster {
 struct States {
     seen: BTreeMap<u64, BTreeMap<u64, String>>,
     /// Highest op executed before the wait.
-    floor: Option<u64>,
+    highest_op_before: Option<u64>,
 }
 
 impl States {
     /// Records the replicas' states.
     fn note<'a>(&mut self, statuses: impl Iterator<Item = (&'a u64, &'a MemberStatus)> + Clone) -> Checked<()> {
         let highest = statuses.clone().map(|(_, status)| status.applied_op).max().unwrap_or(0);
-        self.floor.get_or_insert(highest);
+        self.highest_op_before.get_or_insert(highest);
         for (id, status) in statuses {
             let hashes = self.seen.entry(status.applied_op).or_default();
             hashes.insert(*id, status.state_hash.clone());
@@ -267,7 +271,7 @@ impl States {
     }
 
     fn all_agree(&self, live: &[u64]) -> bool {
-        let floor = self.floor.unwrap_or(0);
+        let floor = self.highest_op_before.unwrap_or(0);
         self.seen.range(floor..).any(|(_, hashes)| live.iter().all(|id| hashes.contains_key(id)))
     }
 }
@@ -286,7 +290,7 @@ fn view_of(status: &MemberStatus) -> u64 {
     status.view.as_ref().map_or(0, |view| view.id)
 }
 
-fn line(status: &MemberStatus) -> String {
+fn describe_status(status: &MemberStatus) -> String {
     let view = status.view.as_ref().map_or("no view".into(), |view| {
         format!("view {} (primary {}, in sync {:?})", view.id, view.primary, view.in_sync)
     });
@@ -300,7 +304,8 @@ fn line(status: &MemberStatus) -> String {
 }
 
 fn describe_statuses(statuses: &BTreeMap<u64, MemberStatus>) -> String {
-    let lines: Vec<String> = statuses.iter().map(|(id, status)| format!("member {id}: {}", line(status))).collect();
+    let lines: Vec<String> =
+        statuses.iter().map(|(id, status)| format!("member {id}: {}", describe_status(status))).collect();
     if lines.is_empty() { "no member answers".into() } else { lines.join("; ") }
 }
 

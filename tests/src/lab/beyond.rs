@@ -14,11 +14,11 @@ use lock_protocol::{Command, Outcome};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, sleep};
 
-use super::agreement::{Agreed, Expected, view, views};
-use super::cluster::{Blow, Cluster, DEADLINE, POLL};
+use super::agreement::{AgreedView, ExpectedView, view, views};
+use super::cluster::{Cluster, DEADLINE, POLL, StopSignal};
 use super::failure::{Checked, Failure, disturbed, wrong};
 use super::raw::RawSession;
-use super::stage::{Programs, Stage, Way};
+use super::stage::{Fixture, Programs, Variant};
 use super::storm::connect;
 
 const ROUNDS: u64 = 4;
@@ -33,14 +33,14 @@ fn name(text: &str) -> Checked<LockName> {
     LockName::new(text).map_err(|error| Failure::Wrong(error.to_string()))
 }
 
-fn with_any_primary(number: u64) -> Expected {
+fn with_any_primary(number: u64) -> ExpectedView {
     view(number, [1, 2, 3])
 }
 
 /// Scenario 17: the primary is killed and immediately restarted, several times. It never serves from an empty table.
-pub(super) async fn primary_restarts_at_once(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::quiet(&programs, way, 3).await?;
-    let mut agreed = Agreed { view: 1, primary: 1 };
+pub(super) async fn primary_restarts_at_once(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::without_load(&programs, way, 3).await?;
+    let mut agreed = AgreedView { view: 1, primary: 1 };
     for round in 1..=ROUNDS {
         stage.stop(agreed.primary).await?;
         stage.restart(agreed.primary).await?;
@@ -52,8 +52,8 @@ pub(super) async fn primary_restarts_at_once(programs: Programs, way: Way) -> Ch
 }
 
 /// Scenario 18: backups are killed and immediately restarted, several times. The group keeps serving in the same view.
-pub(super) async fn backup_restarts_at_once(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn backup_restarts_at_once(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     for round in 0..ROUNDS {
         let backup = 2 + round % 2;
         stage.stop(backup).await?;
@@ -65,9 +65,9 @@ pub(super) async fn backup_restarts_at_once(programs: Programs, way: Way) -> Che
 }
 
 /// Scenario 19: the primary dies with an unsent revoke. The next primary sends it.
-pub(super) async fn revoke_is_lost(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::quiet(&programs, way, 3).await?;
-    let mut agreed = Agreed { view: 1, primary: 1 };
+pub(super) async fn revoke_is_lost(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::without_load(&programs, way, 3).await?;
+    let mut agreed = AgreedView { view: 1, primary: 1 };
     for round in 1..=ROUNDS {
         // This holder fetches no notices and does not renew its lease until after the failover, so the first primary
         // cannot send it a revoke.
@@ -90,7 +90,7 @@ pub(super) async fn revoke_is_lost(programs: Programs, way: Way) -> Checked<()> 
         await_waiter(&stage, &lost).await?;
         let wants = wait_for(idle_name);
         tokio::task::yield_now().await;
-        stage.cluster.stop(agreed.primary, Blow::Kill).await?;
+        stage.cluster.stop(agreed.primary, StopSignal::Kill).await?;
         let others: Vec<u64> = (1..=3).filter(|id| *id != agreed.primary).collect();
         let next = stage.cluster.agree(&view(agreed.view + 1, others)).await?;
 
@@ -115,7 +115,7 @@ pub(super) async fn revoke_is_lost(programs: Programs, way: Way) -> Checked<()> 
 }
 
 /// Waits until the service reports a waiter for the lock.
-async fn await_waiter(stage: &Stage, name: &LockName) -> Checked<()> {
+async fn await_waiter(stage: &Fixture, name: &LockName) -> Checked<()> {
     let looker = connect(&stage.cluster.endpoints(), "looker", Duration::from_secs(60)).await?;
     let deadline = Instant::now() + DEADLINE;
     while looker.inspect(name.as_str()).await?.waiters.is_empty() {
@@ -128,18 +128,18 @@ async fn await_waiter(stage: &Stage, name: &LockName) -> Checked<()> {
 }
 
 /// Scenario 20: all members die and come back. They remember all holders.
-pub(super) async fn all_restart(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn all_restart(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     let kept = RawSession::open(&stage.cluster).await?;
     let cached = name("kept")?;
     let token = kept.acquire(1, &cached).await?;
     for id in 1..=3 {
-        stage.cluster.send(id, way.blow)?;
+        stage.cluster.send(id, way.stop_signal)?;
     }
     for id in 1..=3 {
-        stage.cluster.ended(id).await?;
+        stage.cluster.wait_for_exit(id).await?;
     }
-    sleep(way.pause).await;
+    sleep(way.restart_delay).await;
     for id in 1..=3 {
         stage.cluster.launch(id)?;
     }
@@ -157,8 +157,8 @@ pub(super) async fn all_restart(programs: Programs, way: Way) -> Checked<()> {
 
 /// Scenario 21: a client is killed while holding a lock. The lock is granted again once the lease expires, and not
 /// before.
-pub(super) async fn client_dies(programs: Programs, way: Way) -> Checked<()> {
-    let stage = Stage::quiet(&programs, way, 3).await?;
+pub(super) async fn client_dies(programs: Programs, way: Variant) -> Checked<()> {
+    let stage = Fixture::without_load(&programs, way, 3).await?;
     let mut holder = Holder::start(&programs, &stage.cluster, "mortal")?;
     let token = holder.token()?;
     let waiter = connect(&stage.cluster.endpoints(), "heir", Duration::from_secs(60)).await?;
@@ -170,7 +170,7 @@ pub(super) async fn client_dies(programs: Programs, way: Way) -> Checked<()> {
     };
     let (granted, valid_until) = tokio::join!(waits, death);
     let granted = granted?;
-    let granted_at = monotonic();
+    let granted_at = monotonic_time();
     let valid_until = valid_until?;
     if granted_at < valid_until {
         return wrong(format!(
@@ -243,7 +243,7 @@ fn number_after(line: &str, word: &str) -> Checked<u64> {
 }
 
 /// A clock shared by all processes on this host.
-pub fn monotonic() -> Duration {
+pub fn monotonic_time() -> Duration {
     let time = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(time.tv_sec);
     let nanoseconds = u32::try_from(time.tv_nsec);
@@ -252,8 +252,8 @@ pub fn monotonic() -> Duration {
 
 /// Scenario 22: a member loses its store, is listed again, copies a snapshot, is promoted, and becomes primary with one
 /// other member. It must know about every holder and every request.
-pub(super) async fn lost_store_is_replaced(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::quiet(&programs, way, 3).await?;
+pub(super) async fn lost_store_is_replaced(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::without_load(&programs, way, 3).await?;
     let kept = RawSession::open(&stage.cluster).await?;
     let cached = name("kept")?;
     let token = kept.acquire(1, &cached).await?;
@@ -267,8 +267,8 @@ pub(super) async fn lost_store_is_replaced(programs: Programs, way: Way) -> Chec
     let mut agreed = stage.await_view(&view(4, [2, 3])).await?;
     // Among equally up-to-date members, the one with the lowest number takes over.
     for _ in 0..HAND_OVERS_MAX {
-        stage.cluster.settle(&view(agreed.view, [agreed.primary])).await?;
-        stage.cluster.stop(agreed.primary, Blow::Term).await?;
+        stage.cluster.agree_on_state(&view(agreed.view, [agreed.primary])).await?;
+        stage.cluster.stop(agreed.primary, StopSignal::Term).await?;
         let others: Vec<u64> = (1..=3).filter(|id| *id != agreed.primary).collect();
         let next = stage.await_view(&view(agreed.view + 1, others)).await?;
         if next.primary == 1 {

@@ -45,13 +45,13 @@ thread_local! {
 }
 
 /// The log tails of this thread's last cluster, for a failure report.
-pub fn last_words() -> String {
+pub fn log_tail() -> String {
     LAST_LOG_TAILS.take()
 }
 
 /// How a member is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blow {
+pub enum StopSignal {
     /// SIGTERM: the member stops cleanly, and a primary hands over.
     Term,
     /// SIGKILL.
@@ -64,22 +64,23 @@ pub struct Place {
     /// Address of the member.
     pub host: Ipv4Addr,
     /// The command that starts the server there, or empty if it can be started directly.
-    pub through: Vec<String>,
+    pub command_prefix: Vec<String>,
     /// Whether the member is a witness.
     pub witness: bool,
 }
 
 /// A lock server and the places of its members.
 #[derive(Debug)]
-pub(super) struct Placed {
+pub(super) struct PlacedServer {
     pub(super) server: PathBuf,
     files: PathBuf,
     places: BTreeMap<u64, Place>,
 }
 
-impl Program for Placed {
+impl Program for PlacedServer {
     fn command(&self, id: usize, arguments: &[String]) -> Command {
-        let mut program = self.places[&(id as u64)].through.iter().map(OsStr::new).chain([self.server.as_os_str()]);
+        let mut program =
+            self.places[&(id as u64)].command_prefix.iter().map(OsStr::new).chain([self.server.as_os_str()]);
         let mut command = Command::new(program.next().unwrap_or_default());
         command.args(program).args(arguments).env("LOCK_SERVER_PARENT", std::process::id().to_string());
         command
@@ -93,7 +94,7 @@ impl Program for Placed {
 /// A cluster of server processes on this host, with the ids 1 to n.
 #[derive(Debug)]
 pub struct Cluster {
-    pub(super) launcher: Launcher<Placed>,
+    pub(super) launcher: Launcher<PlacedServer>,
     /// The cluster's members. The remaining places are spares.
     listed: BTreeSet<u64>,
     /// Pipes from the members to their logs. Empty if they write to the files directly.
@@ -127,7 +128,7 @@ impl Cluster {
         let of = |id| [PORT, CONTROL_PORT, METRICS_PORT, FORWARD_PORT].map(|base| port(base, id));
         let ports: Vec<u16> = (1..=size).flat_map(of).collect();
         let host = own_address(&ports)?;
-        Ok((1..=size).map(|id| (id, Place { host, through: Vec::new(), witness: false })).collect())
+        Ok((1..=size).map(|id| (id, Place { host, command_prefix: Vec::new(), witness: false })).collect())
     }
 
     /// Creates a cluster whose members are not running yet.
@@ -148,7 +149,8 @@ impl Cluster {
         let endpoints = endpoints.map_err(|error| Failure::Wrong(error.to_string()))?;
         let witnesses = places.iter().filter(|(_, place)| place.witness).map(|(id, _)| *id as usize).collect();
         let listed = places.keys().copied().collect();
-        let mut launcher = Launcher::new(Placed { server: server.into(), files: above.into(), places }, endpoints)?;
+        let mut launcher =
+            Launcher::new(PlacedServer { server: server.into(), files: above.into(), places }, endpoints)?;
         launcher.witnesses = witnesses;
         launcher.log_mib = LOG_MIB;
         Ok(Cluster {
@@ -164,7 +166,7 @@ impl Cluster {
     /// Sets the command that starts this member.
     pub fn set_launcher(&mut self, id: u64, through: Vec<String>) {
         if let Some(place) = self.launcher.program.places.get_mut(&id) {
-            place.through = through;
+            place.command_prefix = through;
         }
     }
 
@@ -181,7 +183,7 @@ impl Cluster {
 
     /// Adds a flag for all future member starts.
     pub fn add_flag(&mut self, flag: &str) {
-        for flags in &mut self.launcher.extra {
+        for flags in &mut self.launcher.extra_arguments {
             flags.push(flag.to_owned());
         }
     }
@@ -190,7 +192,7 @@ impl Cluster {
     pub fn open_forwarding_ports(&mut self) -> Vec<String> {
         let address = |(id, place): (&u64, &Place)| format!("{}:{}", place.host, port(FORWARD_PORT, *id));
         let ports: Vec<_> = self.places().iter().map(address).collect();
-        for (flags, port) in self.launcher.extra.iter_mut().zip(&ports) {
+        for (flags, port) in self.launcher.extra_arguments.iter_mut().zip(&ports) {
             flags.push(format!("--forward-listen={port}"));
         }
         ports
@@ -207,7 +209,7 @@ impl Cluster {
     }
 
     /// Sets the member list as an operator sees it, which is used for command lines and expected views.
-    pub fn list(&mut self, listed: impl IntoIterator<Item = u64>) {
+    pub fn set_listed(&mut self, listed: impl IntoIterator<Item = u64>) {
         self.listed = listed.into_iter().collect();
         let spares = self.places().keys().filter(|id| !self.listed.contains(id));
         self.launcher.spares = spares.map(|id| *id as usize).collect();
@@ -291,7 +293,7 @@ impl Cluster {
     /// # Errors
     /// Fails if they cannot be removed.
     pub fn wipe(&self, id: u64) -> Checked<()> {
-        self.forget(id)?;
+        self.wipe_memory(id)?;
         remove(&self.launcher.data_dir(id as usize))
     }
 
@@ -319,10 +321,10 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the member does not exit, or exits with an error.
-    pub async fn stop(&mut self, id: u64, blow: Blow) -> Checked<()> {
+    pub async fn stop(&mut self, id: u64, blow: StopSignal) -> Checked<()> {
         self.send(id, blow)?;
-        let status = self.ended(id).await?;
-        if blow == Blow::Term && !status.success() {
+        let status = self.wait_for_exit(id).await?;
+        if blow == StopSignal::Term && !status.success() {
             return wrong(format!("member {id} was asked to stop and ended with {status}"));
         }
         Ok(())
@@ -332,8 +334,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the member is not running.
-    pub fn send(&self, id: u64, blow: Blow) -> Checked<()> {
-        self.signal(id, if blow == Blow::Term { Signal::TERM } else { Signal::KILL })
+    pub fn send(&self, id: u64, blow: StopSignal) -> Checked<()> {
+        self.signal(id, if blow == StopSignal::Term { Signal::TERM } else { Signal::KILL })
     }
 
     /// Sends any signal without waiting.
@@ -350,7 +352,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the member does not exit.
-    pub async fn ended(&mut self, id: u64) -> Checked<ExitStatus> {
+    pub async fn wait_for_exit(&mut self, id: u64) -> Checked<ExitStatus> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             if let Some(status) = self.has_ended(id) {
@@ -398,7 +400,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the member rejects the request.
-    pub fn clear(&self, id: u64) -> Checked<()> {
+    pub fn disarm(&self, id: u64) -> Checked<()> {
         self.control(id, "clear")
     }
 
@@ -453,7 +455,7 @@ impl Drop for Cluster {
         for output in self.outputs.values() {
             output.unblock();
         }
-        LAST_LOG_TAILS.set(self.launcher.last_words());
+        LAST_LOG_TAILS.set(self.launcher.log_tail());
     }
 }
 

@@ -19,14 +19,14 @@ pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 pub(super) struct StorageSettings {
     mode: Durability,
     /// The shared-memory directory for `ring` mode.
-    shared: Option<TempDir>,
+    shared_memory_dir: Option<TempDir>,
 }
 
 impl StorageSettings {
     /// Flags for a member's command line.
     pub(super) fn flags(&self, id: u64) -> Vec<String> {
         let mut flags = vec![format!("--durability={}", self.mode)];
-        if let Some(shared) = &self.shared {
+        if let Some(shared) = &self.shared_memory_dir {
             flags.push(format!("--memory-dir={}", shared.path().join(id.to_string()).display()));
         }
         flags
@@ -48,7 +48,7 @@ impl Cluster {
             Durability::Ring => Some(TempDir::with_prefix_in("plumeria-lab-", SHARED_MEMORY)?),
             _ => None,
         };
-        self.storage = StorageSettings { mode, shared };
+        self.storage = StorageSettings { mode, shared_memory_dir: shared };
         Ok(())
     }
 
@@ -91,8 +91,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if it cannot be removed.
-    pub fn forget(&self, id: u64) -> Checked<()> {
-        match &self.storage.shared {
+    pub fn wipe_memory(&self, id: u64) -> Checked<()> {
+        match &self.storage.shared_memory_dir {
             Some(shared) => remove(&shared.path().join(id.to_string())),
             None => Ok(()),
         }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use lock_client::{AcquireError, CloseError, ConnectError, QueryError};
 
-use super::cluster::last_words;
+use super::cluster::log_tail;
 
 /// Why a scenario or lock test failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub type Checked<T> = Result<T, Failure>;
 pub fn run_test<T>(test: impl Future<Output = Checked<T>>) -> T {
     let _turn = super::Turn::wait();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(test).unwrap_or_else(|failure| panic!("{failure}\n{}", last_words()))
+    runtime.block_on(test).unwrap_or_else(|failure| panic!("{failure}\n{}", log_tail()))
 }
 
 /// A failure caused by the servers.

@@ -47,7 +47,7 @@ impl Hosts {
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn entrance(&self, host: u8) -> Checked<Vec<String>> {
+    pub fn command_prefix(&self, host: u8) -> Checked<Vec<String>> {
         self.open(host)?;
         let library = format!("LD_PRELOAD={}", self.dir.path().join("host.so").display());
         Ok(vec!["env".into(), library, format!("PLUMERIA_HOST={}", self.path(host).display())])

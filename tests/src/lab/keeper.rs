@@ -25,7 +25,7 @@ pub struct Keeper {
     client: LockClient,
     held: LockGuard,
     idle_token: u64,
-    errands: u64,
+    fresh_names: u64,
 }
 
 impl Keeper {
@@ -37,7 +37,7 @@ impl Keeper {
         let client = connect(&cluster.endpoints(), "keeper", LEASE).await?;
         let held = client.acquire_timeout(HELD, Mode::Exclusive, DEADLINE).await?;
         let idle_token = client.acquire_timeout(IDLE, Mode::Exclusive, DEADLINE).await?.token().0;
-        Ok(Keeper { client, held, idle_token, errands: 0 })
+        Ok(Keeper { client, held, idle_token, fresh_names: 0 })
     }
 
     /// Checks that the service executes a command.
@@ -45,7 +45,7 @@ impl Keeper {
     /// # Errors
     /// Fails if the service does not execute it.
     pub async fn is_served(&mut self) -> Checked<()> {
-        let name = self.next_errand();
+        let name = self.next_fresh_name();
         drop(self.client.acquire_timeout(name, Mode::Exclusive, DEADLINE).await?);
         Ok(())
     }
@@ -55,7 +55,7 @@ impl Keeper {
     /// # Errors
     /// Fails if the service executes a command.
     pub async fn check_unavailable(&mut self, timeout: Duration) -> Checked<()> {
-        let name = self.next_errand();
+        let name = self.next_fresh_name();
         match self.client.acquire_timeout(name, Mode::Exclusive, timeout).await {
             Err(AcquireError::Timeout { .. }) => Ok(()),
             Ok(guard) => wrong(format!("{} was granted without a majority", guard.name())),
@@ -63,9 +63,9 @@ impl Keeper {
         }
     }
 
-    fn next_errand(&mut self) -> String {
-        self.errands += 1;
-        format!("keeper/errand/{}", self.errands)
+    fn next_fresh_name(&mut self) -> String {
+        self.fresh_names += 1;
+        format!("keeper/errand/{}", self.fresh_names)
     }
 
     /// Checks that a new client cannot acquire the held lock.

@@ -6,31 +6,31 @@ use std::time::Duration;
 use lock_client::LockClient;
 
 use super::agreement::view;
-use super::cluster::Blow;
+use super::cluster::StopSignal;
 use super::failure::{Checked, wrong};
-use super::stage::{Programs, Stage, Way};
+use super::stage::{Fixture, Programs, Variant};
 
 /// How long a client looks for a primary that does not exist.
 const NO_PRIMARY_WITHIN: Duration = Duration::from_secs(1);
 
 /// Scenario 8: no member dies.
-pub(super) async fn no_member_dies(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn no_member_dies(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     stage.check_uninterrupted().await?;
     stage.finish(&view(1, [1])).await
 }
 
 /// Scenario 9: a backup dies.
-pub(super) async fn backup_dies(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn backup_dies(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     stage.stop(3).await?;
     stage.check_uninterrupted().await?;
     stage.finish(&view(1, [1])).await
 }
 
 /// Scenario 10: a backup dies and comes back.
-pub(super) async fn backup_returns(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn backup_returns(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     stage.stop(3).await?;
     stage.restart(3).await?;
     stage.await_view(&view(1, [1])).await?;
@@ -39,8 +39,8 @@ pub(super) async fn backup_returns(programs: Programs, way: Way) -> Checked<()> 
 }
 
 /// Scenario 11: the primary dies.
-pub(super) async fn primary_dies(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn primary_dies(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     stage.stop(1).await?;
     let expected = view(2, [2, 3]);
     stage.await_view(&expected).await?;
@@ -50,11 +50,11 @@ pub(super) async fn primary_dies(programs: Programs, way: Way) -> Checked<()> {
 
 /// Scenario 12: the primary dies after the first acknowledgement. Ops that a majority has stored are not lost, and are
 /// not executed twice if clients resend them.
-pub(super) async fn primary_dies_after_first_ack(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn primary_dies_after_first_ack(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     stage.cluster.arm(1, BreakPoint::AfterFirstAck)?;
     stage.cluster.died_at_break_point(&[1]).await?;
-    let expected = if way.pause.is_zero() {
+    let expected = if way.restart_delay.is_zero() {
         // Member 1 may come back before the others have formed a new view, and may become its primary.
         stage.restart(1).await?;
         view(2, [1, 2, 3])
@@ -69,8 +69,8 @@ pub(super) async fn primary_dies_after_first_ack(programs: Programs, way: Way) -
 }
 
 /// Scenario 13: a backup dies when an entry is durable but not yet acknowledged.
-pub(super) async fn backup_dies_before_ack(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn backup_dies_before_ack(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     stage.cluster.arm(3, BreakPoint::BeforeAck)?;
     stage.cluster.died_at_break_point(&[3]).await?;
     stage.check_available().await?;
@@ -81,8 +81,8 @@ pub(super) async fn backup_dies_before_ack(programs: Programs, way: Way) -> Chec
 
 /// Scenario 14, with five members: a backup dies before it acknowledges, then the primary, then
 /// another backup as it enters the next view.
-pub(super) async fn backup_dies_entering(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 5).await?;
+pub(super) async fn backup_dies_entering(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 5).await?;
     stage.cluster.arm(5, BreakPoint::BeforeAck)?;
     stage.cluster.died_at_break_point(&[5]).await?;
     stage.check_uninterrupted().await?;
@@ -107,20 +107,20 @@ pub(super) async fn backup_dies_entering(programs: Programs, way: Way) -> Checke
 
 /// Scenario 15, with five members: the primary hands over, and its successor dies as it enters its
 /// view.
-pub(super) async fn next_primary_dies_entering(programs: Programs, way: Way) -> Checked<()> {
+pub(super) async fn next_primary_dies_entering(programs: Programs, way: Variant) -> Checked<()> {
     // There is no load before the handover, so all members are equally up to date and the one with the lowest number
     // becomes primary.
-    let mut stage = Stage::quiet(&programs, way, 5).await?;
+    let mut stage = Fixture::without_load(&programs, way, 5).await?;
     stage.check_available().await?;
     stage.cluster.arm(2, BreakPoint::OnEnterView)?;
-    stage.cluster.settle(&view(1, [1])).await?;
-    stage.cluster.send(1, Blow::Term)?;
+    stage.cluster.agree_on_state(&view(1, [1])).await?;
+    stage.cluster.send(1, StopSignal::Term)?;
     stage.cluster.died_at_break_point(&[2]).await?;
-    if way.blow == Blow::Kill {
+    if way.stop_signal == StopSignal::Kill {
         // The process may have exited already.
-        drop(stage.cluster.send(1, Blow::Kill));
+        drop(stage.cluster.send(1, StopSignal::Kill));
     }
-    stage.cluster.ended(1).await?;
+    stage.cluster.wait_for_exit(1).await?;
     let agreed = stage.await_view(&view(3, [3, 4, 5])).await?;
     let expected = view(3, [agreed.primary]);
     stage.check_available().await?;
@@ -134,8 +134,8 @@ pub(super) async fn next_primary_dies_entering(programs: Programs, way: Way) -> 
 
 /// Scenario 16: the primary is cut off from the other members during requests, and later
 /// reconnected.
-pub(super) async fn primary_is_cut_off(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::under_load(&programs, way, 3).await?;
+pub(super) async fn primary_is_cut_off(programs: Programs, way: Variant) -> Checked<()> {
+    let mut stage = Fixture::under_load(&programs, way, 3).await?;
     stage.cluster.arm(1, BreakPoint::Partition)?;
     // From now on, a client that knows only the old primary cannot open a session.
     let lonely = LockClient::builder([stage.cluster.endpoint(1)]).name("lonely").connect_timeout(NO_PRIMARY_WITHIN);
@@ -150,7 +150,7 @@ pub(super) async fn primary_is_cut_off(programs: Programs, way: Way) -> Checked<
     if old.serving || old.view.as_ref().is_none_or(|view| view.id != 1) {
         return wrong(format!("the isolated member should not serve or know a new view: {old:?}"));
     }
-    stage.cluster.clear(1)?;
+    stage.cluster.disarm(1)?;
     let expected = view(2, [agreed.primary]);
     stage.await_view(&expected).await?;
     stage.check_available().await?;

@@ -24,7 +24,7 @@ pub struct LockTestSettings {
     /// How many times each task in tests 3 to 5 acquires the lock. The labs use 10.
     pub rounds: u32,
     /// How long test 2 holds the lock. The labs use 1 s.
-    pub hold: Duration,
+    pub hold_time: Duration,
     /// The clients' lease.
     pub lease: Duration,
 }
@@ -32,7 +32,7 @@ pub struct LockTestSettings {
 impl LockTestSettings {
     /// The settings that the labs use.
     pub fn new(endpoints: Vec<String>) -> Self {
-        LockTestSettings { endpoints, rounds: 10, hold: Duration::from_secs(1), lease: Duration::from_secs(10) }
+        LockTestSettings { endpoints, rounds: 10, hold_time: Duration::from_secs(1), lease: Duration::from_secs(10) }
     }
 }
 
@@ -56,7 +56,7 @@ pub async fn run_lock_test(number: u32, settings: &LockTestSettings) -> Checked<
     }
     let name = format!("lock-tester/{number}/a");
     let oracle = Oracle::default();
-    let once = (1, settings.hold);
+    let once = (1, settings.hold_time);
     let often = (settings.rounds, Duration::ZERO);
     match number {
         1 => one_client(&oracle, &clients[0], &name).await?,
@@ -74,15 +74,15 @@ pub async fn run_lock_test(number: u32, settings: &LockTestSettings) -> Checked<
 
 async fn one_client(oracle: &Oracle, client: &LockClient, name: &str) -> Checked<()> {
     let other = format!("{name}/b");
-    let first = take(oracle, 0, client, name).await?.token();
-    let again = take(oracle, 0, client, name).await?.token();
+    let first = acquire(oracle, 0, client, name).await?.token();
+    let again = acquire(oracle, 0, client, name).await?.token();
     if first != again {
         return wrong(format!(
             "a cached lock changed its token from {first} to {again} although no other client wanted it"
         ));
     }
-    let outer = take(oracle, 0, client, name).await?;
-    let inner = take(oracle, 0, client, &other).await?;
+    let outer = acquire(oracle, 0, client, name).await?;
+    let inner = acquire(oracle, 0, client, &other).await?;
     drop(inner);
     drop(outer);
     Ok(())
@@ -104,7 +104,7 @@ async fn run_users(
         let index = *index as u64;
         tasks.spawn(async move {
             for _ in 0..rounds {
-                let held = take(&oracle, index, &client, &name).await?;
+                let held = acquire(&oracle, index, &client, &name).await?;
                 sleep(hold).await;
                 drop(held);
             }
@@ -120,9 +120,9 @@ async fn run_users(
     Ok(())
 }
 
-async fn take(oracle: &Oracle, index: u64, client: &LockClient, name: &str) -> Checked<super::oracle::Held> {
+async fn acquire(oracle: &Oracle, index: u64, client: &LockClient, name: &str) -> Checked<super::oracle::Held> {
     match timeout(DEADLINE, client.acquire(name, Mode::Exclusive)).await {
-        Ok(guard) => oracle.enter(index, guard?),
+        Ok(guard) => oracle.record_grant(index, guard?),
         Err(_) => wrong(format!("client {index} did not get {name} within {DEADLINE:?}")),
     }
 }

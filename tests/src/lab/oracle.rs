@@ -19,7 +19,7 @@ pub struct Oracle(Arc<Mutex<BTreeMap<String, Lock>>>);
 
 #[derive(Debug, Default)]
 struct Lock {
-    next: u64,
+    next_entry: u64,
     holders: BTreeMap<u64, (u64, Arc<LockGuard>)>,
     /// Each client's highest tokens.
     tokens: BTreeMap<u64, Tokens>,
@@ -60,7 +60,7 @@ impl Oracle {
     ///
     /// # Errors
     /// Fails if another client holds the lock in a conflicting mode, or if the token is too low.
-    pub fn enter(&self, client: u64, guard: LockGuard) -> Checked<Held> {
+    pub fn record_grant(&self, client: u64, guard: LockGuard) -> Checked<Held> {
         let name = guard.name().to_string();
         let token = guard.token().0;
         let exclusive = guard.mode() == Mode::Exclusive;
@@ -94,8 +94,8 @@ impl Oracle {
         if exclusive {
             own.exclusive = own.exclusive.max(token);
         }
-        let entry = lock.next;
-        lock.next += 1;
+        let entry = lock.next_entry;
+        lock.next_entry += 1;
         lock.holders.insert(entry, (client, guard));
         Ok(Held { oracle: self.clone(), name, entry, token })
     }

@@ -37,7 +37,7 @@ impl RawSession {
             let open = open.clone();
             async move { service.open(tarpc::context::current(), open).await }
         };
-        let opened = ask(&endpoints, call).await?;
+        let opened = call_primary(&endpoints, call).await?;
         Ok(RawSession { endpoints, session: opened.session, stamp: 0 })
     }
 
@@ -49,7 +49,7 @@ impl RawSession {
             let submission = submission.clone();
             async move { service.submit(tarpc::context::current(), submission).await }
         };
-        let outcomes = ask(&self.endpoints, call).await?;
+        let outcomes = call_primary(&self.endpoints, call).await?;
         match outcomes.into_iter().next() {
             Some(outcome) => Ok(outcome),
             None => wrong("a request was answered without an outcome"),
@@ -71,7 +71,7 @@ impl RawSession {
                 let submission = submission.clone();
                 async move { service.submit(tarpc::context::current(), submission).await }
             };
-            let outcomes = ask(&self.endpoints, call).await?;
+            let outcomes = call_primary(&self.endpoints, call).await?;
             if let Some(other) = outcomes.iter().find(|outcome| !matches!(outcome, Outcome::Granted { .. })) {
                 return wrong(format!("a free lock should be granted: {other:?}"));
             }
@@ -98,7 +98,7 @@ impl RawSession {
             let keep_alive = KeepAlive { session: self.session, stamp: self.stamp, floor: RequestNumber(1) };
             let call =
                 |service: LockServiceClient| async move { test_cluster::calls::renew(&service, keep_alive).await };
-            let renewed = ask(&self.endpoints, call).await?;
+            let renewed = call_primary(&self.endpoints, call).await?;
             if renewed.notices.contains(&wanted) {
                 return Ok(());
             }
@@ -114,12 +114,12 @@ impl RawSession {
     pub(super) async fn close(self) -> Checked<()> {
         let session = self.session;
         let call = |service: LockServiceClient| async move { service.close(tarpc::context::current(), session).await };
-        ask(&self.endpoints, call).await
+        call_primary(&self.endpoints, call).await
     }
 }
 
 /// Asks the members in turn until one answers as primary.
-async fn ask<T, F, A>(endpoints: &[String], call: F) -> Checked<T>
+async fn call_primary<T, F, A>(endpoints: &[String], call: F) -> Checked<T>
 where
     F: Fn(LockServiceClient) -> A,
     A: Future<Output = Result<Result<T, Refusal>, tarpc::client::RpcError>>,
@@ -130,7 +130,7 @@ where
         if Instant::now() > deadline {
             return wrong(format!("no primary answers; last error: {last}"));
         }
-        match timeout(CALL_TIMEOUT, once(endpoint, &call)).await {
+        match timeout(CALL_TIMEOUT, call_once(endpoint, &call)).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(Failure::Disturbed(text))) => last = text,
             Ok(Err(failure)) => return Err(failure),
@@ -141,7 +141,7 @@ where
     wrong("there is no endpoint")
 }
 
-async fn once<T, F, A>(endpoint: &str, call: &F) -> Checked<T>
+async fn call_once<T, F, A>(endpoint: &str, call: &F) -> Checked<T>
 where
     F: Fn(LockServiceClient) -> A,
     A: Future<Output = Result<Result<T, Refusal>, tarpc::client::RpcError>>,

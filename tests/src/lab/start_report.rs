@@ -12,7 +12,7 @@ use super::failure::{Checked, wrong};
 
 /// A store's contents, as reported by its member.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Found {
+pub struct StoreContents {
     /// A [`nvm_log::Outcome`].
     pub outcome: String,
     /// The snapshot's op, or 0 if there is no snapshot.
@@ -35,7 +35,7 @@ pub struct Found {
 #[derive(Clone, Debug, PartialEq)]
 pub struct CaughtUp {
     /// The last op that it had at startup.
-    pub had_op: u64,
+    pub op_at_start: u64,
     /// The op of the snapshot that it received, or 0 if it received none.
     pub installed_op: u64,
     /// Size of this snapshot.
@@ -52,23 +52,23 @@ pub struct CaughtUp {
 
 /// A member's report on one start.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Return {
+pub struct StartReport {
     /// `None` if it started with no stored state, as a new incarnation.
-    pub found: Option<Found>,
+    pub found: Option<StoreContents>,
     /// How it caught up.
     pub caught_up: CaughtUp,
 }
 
-impl Return {
+impl StartReport {
     /// Parses what a member has logged since it started. Returns `None` until it has caught up.
     ///
     /// # Errors
     /// Fails if a line is missing or malformed.
-    pub fn parse(log: &str) -> Checked<Option<Return>> {
+    pub fn parse(log: &str) -> Checked<Option<StartReport>> {
         let line_with = |text: &str| log.lines().rfind(|line| line.contains(text));
         let Some(line) = line_with(" caught up ") else { return Ok(None) };
         let caught_up = CaughtUp {
-            had_op: number(line, "had_op")?,
+            op_at_start: number(line, "had_op")?,
             installed_op: number(line, "installed_op")?,
             installed_bytes: number(line, "installed_bytes")?,
             appended_entries: number(line, "appended_entries")?,
@@ -77,7 +77,7 @@ impl Return {
             elapsed: time(line, "elapsed_ms")?,
         };
         let found = match (line_with(" store opened "), line_with(" starting with an empty log and state")) {
-            (Some(line), None) => Some(Found {
+            (Some(line), None) => Some(StoreContents {
                 outcome: value(line, "outcome").unwrap_or_default().to_owned(),
                 snapshot_op: number(line, "snapshot_op")?,
                 snapshot_bytes: number(line, "snapshot_bytes")?,
@@ -92,7 +92,7 @@ impl Return {
                 return wrong(format!("expected one line about the content of the store: {recovered:?}, {empty:?}"));
             }
         };
-        Ok(Some(Return { found, caught_up }))
+        Ok(Some(StartReport { found, caught_up }))
     }
 
     /// Checks the report against the mode, the time since startup, and what the member had executed before.
@@ -100,10 +100,10 @@ impl Return {
     /// # Errors
     /// Fails if the report is inconsistent with them.
     pub fn check_plausible(&self, remembers: bool, since_start: Duration, executed_before: u64) -> Checked<()> {
-        let Return { found, caught_up } = self;
+        let StartReport { found, caught_up } = self;
         let in_time = |time: Duration| time > Duration::ZERO && time <= since_start;
         let found_fits = match found {
-            None => !remembers && caught_up.had_op == 0,
+            None => !remembers && caught_up.op_at_start == 0,
             Some(found) => {
                 remembers
                     && matches!(found.outcome.as_str(), "Clean" | "Torn" | "Uncertain")
@@ -112,7 +112,7 @@ impl Return {
                     // An entry contains at least one op.
                     && found.last_op - found.snapshot_op >= found.replayed_entries
                     && (found.last_op > found.snapshot_op) == (found.replayed_entries > 0)
-                    && caught_up.had_op == found.last_op
+                    && caught_up.op_at_start == found.last_op
                     && (found.scanned_bytes > 0 || found.replayed_entries == 0)
                     && (found.skipped_bytes == 0 || found.snapshot_op > 0)
                     && (found.snapshot_bytes > 0) == (found.snapshot_op > 0)
@@ -151,8 +151,8 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`Return::parse`].
-    pub fn returned(&self, id: u64, since_bytes: u64) -> Checked<Option<Return>> {
-        Return::parse(&self.logged_since(id, since_bytes)?)
+    pub fn start_report(&self, id: u64, since_bytes: u64) -> Checked<Option<StartReport>> {
+        StartReport::parse(&self.logged_since(id, since_bytes)?)
     }
 
     /// What a member has logged since its log file had this length.
@@ -191,14 +191,14 @@ mod tests {
     const CAUGHT_UP: &str = "t INFO rsm::shell::rejoin: caught up member=1 view=3 primary=false had_op=50 installed_op=0 \
          installed_bytes=0 appended_entries=7 executed_op=57 first_ack_ms=3.25 elapsed_ms=12.5";
 
-    fn parsed(lines: &[&str]) -> Option<Return> {
-        Return::parse(&lines.join("\n")).expect("lines as members log them")
+    fn parse_lines(lines: &[&str]) -> Option<StartReport> {
+        StartReport::parse(&lines.join("\n")).expect("lines as members log them")
     }
 
     #[test]
     fn a_start_report_says_what_was_found_and_how_the_member_caught_up() {
-        assert_eq!(parsed(&[RECOVERED]), None);
-        let report = parsed(&[RECOVERED, CAUGHT_UP]).expect("both lines");
+        assert_eq!(parse_lines(&[RECOVERED]), None);
+        let report = parse_lines(&[RECOVERED, CAUGHT_UP]).expect("both lines");
         let found = report.found.as_ref().expect("a store");
         assert_eq!((found.outcome.as_str(), found.last_op, found.scanned_bytes), ("Torn", 50, 4096));
         assert_eq!(report.caught_up.first_ack, Some(Duration::from_micros(3250)));
@@ -210,14 +210,14 @@ mod tests {
 
     #[test]
     fn a_missing_line_or_number_is_an_error() {
-        assert!(Return::parse(CAUGHT_UP).is_err());
-        assert!(Return::parse(&format!("{RECOVERED}\n{}", CAUGHT_UP.replace("had_op=50", "had_op=x"))).is_err());
+        assert!(StartReport::parse(CAUGHT_UP).is_err());
+        assert!(StartReport::parse(&format!("{RECOVERED}\n{}", CAUGHT_UP.replace("had_op=50", "had_op=x"))).is_err());
     }
 
     #[test]
     fn a_member_without_its_memory_starts_empty_and_copies_everything() {
         let came = CAUGHT_UP.replace("had_op=50", "had_op=0");
-        let report = parsed(&[EMPTY, &came]).expect("both lines");
+        let report = parse_lines(&[EMPTY, &came]).expect("both lines");
         report.check_plausible(false, Duration::from_secs(1), 57).expect("it fits");
         assert!(report.check_plausible(true, Duration::from_secs(1), 57).is_err(), "its log should have been there");
     }

@@ -67,7 +67,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct Gap {
-    last: Instant,
+    last_grant_at: Instant,
     longest: Duration,
 }
 
@@ -85,7 +85,7 @@ impl Storm {
             oracle: Oracle::default(),
             stop: AtomicBool::new(false),
             grants: AtomicU64::new(0),
-            gap: Mutex::new(Gap { last: now(), longest: Duration::ZERO }),
+            gap: Mutex::new(Gap { last_grant_at: now(), longest: Duration::ZERO }),
             failure: Mutex::new(None),
         });
         let mut tasks = JoinSet::new();
@@ -112,20 +112,21 @@ impl Storm {
 
     /// Starts a new measurement of the longest gap.
     pub fn measure_from_now(&self) {
-        *self.shared.gap.lock().unwrap_or_else(PoisonError::into_inner) = Gap { last: now(), longest: Duration::ZERO };
+        *self.shared.gap.lock().unwrap_or_else(PoisonError::into_inner) =
+            Gap { last_grant_at: now(), longest: Duration::ZERO };
     }
 
     /// Longest gap so far, including the current one.
     pub fn longest_gap(&self) -> Duration {
         let gap = self.shared.gap.lock().unwrap_or_else(PoisonError::into_inner);
-        gap.longest.max(gap.last.elapsed())
+        gap.longest.max(gap.last_grant_at.elapsed())
     }
 
     /// Waits for this many more grants.
     ///
     /// # Errors
     /// Fails if the grants do not arrive in time, or if a client found an error.
-    pub async fn progress(&self, more: u64) -> Checked<()> {
+    pub async fn wait_for_grants(&self, more: u64) -> Checked<()> {
         let target = self.grants() + more;
         let mut seen = 0;
         let mut deadline = now() + DEADLINE;
@@ -185,8 +186,8 @@ impl Shared {
         while !self.stop.load(Ordering::Relaxed) {
             turn += 1;
             let mode = if turn.is_multiple_of(SHARED_EVERY) { Mode::Shared } else { Mode::Exclusive };
-            let held = self.oracle.enter(client, locks.acquire(name, mode).await?)?;
-            self.granted();
+            let held = self.oracle.record_grant(client, locks.acquire(name, mode).await?)?;
+            self.record_grant();
             sleep(HOLD).await;
             drop(held);
             // Give the other tasks on this thread a chance to use the locks that they were granted.
@@ -195,11 +196,11 @@ impl Shared {
         Ok(())
     }
 
-    fn granted(&self) {
+    fn record_grant(&self) {
         self.grants.fetch_add(1, Ordering::Relaxed);
         let mut gap = self.gap.lock().unwrap_or_else(PoisonError::into_inner);
-        gap.longest = gap.longest.max(gap.last.elapsed());
-        gap.last = now();
+        gap.longest = gap.longest.max(gap.last_grant_at.elapsed());
+        gap.last_grant_at = now();
     }
 }
 

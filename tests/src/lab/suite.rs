@@ -3,13 +3,13 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use super::cluster::{Blow, last_words};
+use super::cluster::{StopSignal, log_tail};
 use super::failure::{Checked, Failure};
-use super::stage::{Programs, Way};
+use super::stage::{Programs, Variant};
 use super::{beyond, load, quiet};
-use crate::program::interruptible;
+use crate::program::run_interruptibly;
 
-type Run = fn(Programs, Way) -> Pin<Box<dyn Future<Output = Checked<()>>>>;
+type Run = fn(Programs, Variant) -> Pin<Box<dyn Future<Output = Checked<()>>>>;
 
 /// A scenario.
 #[derive(Clone, Copy, Debug)]
@@ -19,19 +19,19 @@ pub struct Scenario {
     /// Situation and outcome.
     pub name: &'static str,
     /// The scenario runs once in each variant.
-    pub ways: &'static [Way],
+    pub ways: &'static [Variant],
     run: Run,
 }
 
 const PAUSE: Duration = Duration::from_millis(600);
-const TERM: Way = Way { blow: Blow::Term, pause: PAUSE };
-const TERM_AT_ONCE: Way = Way { blow: Blow::Term, pause: Duration::ZERO };
-const KILL: Way = Way { blow: Blow::Kill, pause: PAUSE };
-const KILL_AT_ONCE: Way = Way { blow: Blow::Kill, pause: Duration::ZERO };
+const TERM: Variant = Variant { stop_signal: StopSignal::Term, restart_delay: PAUSE };
+const TERM_AT_ONCE: Variant = Variant { stop_signal: StopSignal::Term, restart_delay: Duration::ZERO };
+const KILL: Variant = Variant { stop_signal: StopSignal::Kill, restart_delay: PAUSE };
+const KILL_AT_ONCE: Variant = Variant { stop_signal: StopSignal::Kill, restart_delay: Duration::ZERO };
 /// For scenarios that never stop a member, or only stop one at a breakpoint.
-const ONCE: &[Way] = &[TERM];
-const BOTH: &[Way] = &[TERM, KILL_AT_ONCE];
-const ALL: &[Way] = &[TERM, TERM_AT_ONCE, KILL, KILL_AT_ONCE];
+const ONCE: &[Variant] = &[TERM];
+const BOTH: &[Variant] = &[TERM, KILL_AT_ONCE];
+const ALL: &[Variant] = &[TERM, TERM_AT_ONCE, KILL, KILL_AT_ONCE];
 
 macro_rules! scenario {
     ($number:literal, $name:literal, $ways:expr, $run:path) => {
@@ -92,20 +92,20 @@ pub struct Verdict {
     /// What went wrong.
     pub failure: Option<Failure>,
     /// How long the run took.
-    pub took: Duration,
+    pub duration: Duration,
     /// The tails of the members' logs, after a failure.
-    pub last_words: String,
+    pub log_tails: String,
 }
 
 impl Scenario {
     /// Runs the scenario once, in its own runtime.
-    pub fn run(&self, programs: &Programs, way: Way) -> Verdict {
+    pub fn run(&self, programs: &Programs, way: Variant) -> Verdict {
         judge((self.run)(programs.clone(), way))
     }
 
     /// Like [`Scenario::run`], but cleans up and exits the process on SIGINT or SIGTERM.
-    pub fn run_interruptibly(&self, programs: &Programs, way: Way) -> Verdict {
-        judge(interruptible((self.run)(programs.clone(), way)))
+    pub fn run_interruptibly(&self, programs: &Programs, way: Variant) -> Verdict {
+        judge(run_interruptibly((self.run)(programs.clone(), way)))
     }
 }
 
@@ -113,14 +113,14 @@ fn judge(scenario: impl Future<Output = Checked<()>>) -> Verdict {
     let started = Instant::now();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let failure = runtime.map_err(Failure::from).and_then(|runtime| runtime.block_on(scenario)).err();
-    let last_words = if failure.is_some() { last_words() } else { String::new() };
-    Verdict { failure, took: started.elapsed(), last_words }
+    let last_words = if failure.is_some() { log_tail() } else { String::new() };
+    Verdict { failure, duration: started.elapsed(), log_tails: last_words }
 }
 
-impl std::fmt::Display for Way {
+impl std::fmt::Display for Variant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let blow = if self.blow == Blow::Term { "TERM" } else { "kill -9" };
-        let pause = if self.pause.is_zero() { "at once" } else { "after a pause" };
+        let blow = if self.stop_signal == StopSignal::Term { "TERM" } else { "kill -9" };
+        let pause = if self.restart_delay.is_zero() { "at once" } else { "after a pause" };
         write!(f, "{blow}, restart {pause}")
     }
 }

@@ -18,7 +18,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the certificates cannot be created.
-    pub fn secure(&mut self) -> Checked<()> {
+    pub fn enable_tls(&mut self) -> Checked<()> {
         let dir = self.launcher.dir.path().join(DIR);
         let mut command = std::process::Command::new(&self.launcher.program.server);
         command.arg("certs").arg(&dir).args(["--client", CLIENT, "--client", CLIENT_WITH_QUOTA]);
@@ -26,7 +26,7 @@ impl Cluster {
         if !output.status.success() {
             return wrong(format!("no certificates: {}", String::from_utf8_lossy(&output.stderr)));
         }
-        for (flags, id) in self.launcher.extra.iter_mut().zip(1..) {
+        for (flags, id) in self.launcher.extra_arguments.iter_mut().zip(1..) {
             let TlsFiles { certificate, key, authority, .. } = files(&dir, &format!("member-{id}"));
             let paths = [("cert", certificate), ("key", key), ("ca", authority)];
             flags.extend(paths.map(|(flag, path)| format!("--tls-{flag}={}", path.display())));
@@ -37,7 +37,7 @@ impl Cluster {
 
     /// Like [`Cluster::secure`], but with quotas. Ordinary clients never reach theirs, while clients from
     /// [`Cluster::client_with_quota`] share this number of lock entries.
-    pub(crate) fn secure_with_quotas(&mut self, lock_entries: usize) -> Checked<()> {
+    pub(crate) fn enable_tls_with_quotas(&mut self, lock_entries: usize) -> Checked<()> {
         let path = self.launcher.dir.path().join("rules.toml");
         let rules = format!(
             r#"[[rule]]
@@ -52,7 +52,7 @@ quota = {{ lock-entries = {lock_entries} }}
         );
         std::fs::write(&path, rules)?;
         self.add_flag(&format!("--access-rules={}", path.display()));
-        self.secure()
+        self.enable_tls()
     }
 
     /// The certificate for ordinary clients, if the members use TLS.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 
-use super::search::{Sought, Violation, find_valid_order};
+use super::search::{SearchOperation, Violation, find_valid_order};
 
 /// An operation on a register. A register is initially empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl<K: Ord, V> History<K, V> {
     }
 }
 
-impl<V: Clone + Ord + Debug> Sought for Operation<V> {
+impl<V: Clone + Ord + Debug> SearchOperation for Operation<V> {
     type State = Option<V>;
 
     fn called(&self) -> u64 {

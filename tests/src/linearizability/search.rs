@@ -59,7 +59,7 @@ impl fmt::Display for Violation {
 impl std::error::Error for Violation {}
 
 /// An operation from the search's point of view.
-pub(super) trait Sought: fmt::Display {
+pub(super) trait SearchOperation: fmt::Display {
     /// State of the object.
     type State: Clone + Ord + Debug;
 
@@ -78,7 +78,11 @@ pub(super) trait Sought: fmt::Display {
 }
 
 /// Checks whether the operations of one object have a valid order.
-pub(super) fn find_valid_order<O: Sought>(object: &str, start: O::State, operations: &[O]) -> Result<(), Violation> {
+pub(super) fn find_valid_order<O: SearchOperation>(
+    object: &str,
+    start: O::State,
+    operations: &[O],
+) -> Result<(), Violation> {
     Search::new(start, operations).run(object)
 }
 
@@ -113,12 +117,12 @@ struct Step<S> {
 }
 
 #[derive(Debug)]
-struct Search<'a, O: Sought> {
+struct Search<'a, O: SearchOperation> {
     /// Answered operations come first. Each part is sorted by call time.
     operations: Vec<&'a O>,
     answered: usize,
     /// For each unknown operation, the previous equal one.
-    twins: Vec<Option<usize>>,
+    previous_equal: Vec<Option<usize>>,
     /// The answered operations that have been placed.
     explained: Bits,
     /// The unknown operations that have been placed.
@@ -126,16 +130,16 @@ struct Search<'a, O: Sought> {
     state: O::State,
     unseen: Option<UnobservedEffect<O::State>>,
     /// Number of answered operations that have been placed.
-    count: usize,
+    placed_count: usize,
     /// All answered operations below this index are placed.
-    low: usize,
+    first_unplaced: usize,
     /// No operation from this index on is placed.
     end: usize,
     /// The most answered operations placed so far, and the configuration that achieved it.
     furthest: (usize, Configuration<O::State>),
 }
 
-impl<'a, O: Sought> Search<'a, O> {
+impl<'a, O: SearchOperation> Search<'a, O> {
     fn new(start: O::State, operations: &'a [O]) -> Self {
         let mut operations: Vec<_> = operations.iter().collect();
         operations.sort_by_key(|operation| (operation.returned().is_none(), operation.called()));
@@ -147,12 +151,12 @@ impl<'a, O: Sought> Search<'a, O> {
             answered,
             explained: vec![0; answered.div_ceil(64)],
             unknown: vec![0; twins.len().div_ceil(64)],
-            twins,
+            previous_equal: twins,
             operations,
             state: start,
             unseen: None,
-            count: 0,
-            low: 0,
+            placed_count: 0,
+            first_unplaced: 0,
             end: 0,
             furthest: (0, first),
         }
@@ -163,7 +167,7 @@ impl<'a, O: Sought> Search<'a, O> {
         let mut tries = 0;
         let mut path = Vec::new();
         let mut from = 0;
-        while self.count < self.answered {
+        while self.placed_count < self.answered {
             if let Some((operation, state)) = self.next(from) {
                 let step = self.take(operation, state);
                 let with = tried.entry(self.configuration()).or_default();
@@ -190,7 +194,7 @@ impl<'a, O: Sought> Search<'a, O> {
     }
 
     fn configuration(&self) -> Configuration<O::State> {
-        let word = self.low / 64;
+        let word = self.first_unplaced / 64;
         let explained = self.explained[word..self.end.div_ceil(64).max(word)].to_vec();
         Configuration { word, explained, state: self.state.clone(), unseen: self.unseen.clone() }
     }
@@ -216,7 +220,7 @@ impl<'a, O: Sought> Search<'a, O> {
     fn overlapping(&self) -> (Vec<usize>, u64) {
         let mut first_return = u64::MAX;
         let mut overlapping = Vec::new();
-        for operation in self.low..self.answered {
+        for operation in self.first_unplaced..self.answered {
             if self.operations[operation].called() > first_return {
                 break;
             }
@@ -238,17 +242,17 @@ impl<'a, O: Sought> Search<'a, O> {
         let unknown = (self.answered..self.operations.len())
             .take_while(|operation| self.operations[*operation].called() <= first_return)
             .filter(|operation| !self.is_taken(*operation))
-            .filter(|operation| self.twins[*operation - self.answered].is_none_or(|twin| self.is_taken(twin)));
+            .filter(|operation| self.previous_equal[*operation - self.answered].is_none_or(|twin| self.is_taken(twin)));
         overlapping.into_iter().chain(unknown).filter(|operation| *operation >= from).find_map(|operation| {
             let state = self.operations[operation].execute(&self.state)?;
             let pointless = operation >= self.answered && state == self.state;
-            (!pointless && self.sees(operation, &state)).then_some((operation, state))
+            (!pointless && self.observes_unknown_effect(operation, &state)).then_some((operation, state))
         })
     }
 
     /// Whether the operation may be placed here. If the previous operation is unknown, this one must depend on its
     /// effect. If the two also commute, only one order is allowed.
-    fn sees(&self, operation: usize, state: &O::State) -> bool {
+    fn observes_unknown_effect(&self, operation: usize, state: &O::State) -> bool {
         let Some(UnobservedEffect { operation: unknown, state_before }) = &self.unseen else { return true };
         let Some(without) = self.operations[operation].execute(state_before) else { return true };
         let exchanged = operation < self.answered || operation < *unknown;
@@ -263,14 +267,14 @@ impl<'a, O: Sought> Search<'a, O> {
         let unseen_before = std::mem::replace(&mut self.unseen, unseen);
         let step = Step { operation, state_before, unseen_before, end_before: self.end };
         if !is_unknown {
-            self.count += 1;
+            self.placed_count += 1;
             self.end = self.end.max(operation + 1);
         }
-        while self.low < self.answered && self.is_taken(self.low) {
-            self.low += 1;
+        while self.first_unplaced < self.answered && self.is_taken(self.first_unplaced) {
+            self.first_unplaced += 1;
         }
-        if self.count > self.furthest.0 {
-            self.furthest = (self.count, self.configuration());
+        if self.placed_count > self.furthest.0 {
+            self.furthest = (self.placed_count, self.configuration());
         }
         step
     }
@@ -281,8 +285,8 @@ impl<'a, O: Sought> Search<'a, O> {
         self.unseen = step.unseen_before;
         self.end = step.end_before;
         if step.operation < self.answered {
-            self.count -= 1;
-            self.low = self.low.min(step.operation);
+            self.placed_count -= 1;
+            self.first_unplaced = self.first_unplaced.min(step.operation);
         }
     }
 
@@ -291,7 +295,7 @@ impl<'a, O: Sought> Search<'a, O> {
         self.explained.fill(0);
         self.explained[..furthest.word].fill(u64::MAX);
         self.explained[furthest.word..][..furthest.explained.len()].copy_from_slice(&furthest.explained);
-        self.low = 0;
+        self.first_unplaced = 0;
         let (next, _) = self.overlapping();
         Violation::NotLinearizable {
             object: object.to_owned(),

@@ -194,14 +194,14 @@ impl Member {
     }
 
     /// Passes an input to the replica.
-    pub(super) fn feed(&mut self, now: Micros, input: Input, heard: &mut StepResult) {
+    pub(super) fn handle_input(&mut self, now: Micros, input: Input, heard: &mut StepResult) {
         self.rules.switch_on_mutant();
         let Some(replica) = &mut self.replica else { return };
         let commit = replica.commit();
         let mut out = Output::default();
         let stepped = catch_unwind(AssertUnwindSafe(|| {
             replica.step(now, input, &mut out);
-            replica.settle(now, &mut out);
+            replica.process_pending(now, &mut out);
         }));
         if let Err(cause) = stepped {
             let said = cause.downcast_ref::<String>().cloned();
@@ -229,7 +229,7 @@ impl Member {
         }
         self.waiting.extend(out.persist);
         self.gated.extend(out.send);
-        self.release(heard);
+        self.release_messages(heard);
     }
 
     /// Accepts the stop if the member was replaced or removed, and reports it otherwise.
@@ -256,7 +256,7 @@ impl Member {
         let record = self.waiting.remove(0);
         self.apply(&record, heard);
         self.written += 1;
-        self.feed(NOW, Input::Durable { token: self.written }, heard);
+        self.handle_input(NOW, Input::Durable { record_number: self.written }, heard);
     }
 
     /// Makes all pending records durable.
@@ -266,7 +266,7 @@ impl Member {
                 self.apply(&record, heard);
                 self.written += 1;
             }
-            self.feed(NOW, Input::Durable { token: self.written }, heard);
+            self.handle_input(NOW, Input::Durable { record_number: self.written }, heard);
         }
     }
 
@@ -312,7 +312,7 @@ impl Member {
     }
 
     /// Sends the messages whose record is durable.
-    fn release(&mut self, heard: &mut StepResult) {
+    fn release_messages(&mut self, heard: &mut StepResult) {
         let written = self.written;
         let (go, stay): (Vec<Send>, Vec<Send>) =
             std::mem::take(&mut self.gated).into_iter().partition(|send| send.after <= written);
@@ -364,7 +364,7 @@ impl Member {
     }
 
     /// Finishes a step: clears all times, and records what the model's choices need.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn finish_step(&mut self) {
         let Some(replica) = &mut self.replica else {
             self.rank = Rank::Gone;
             return;
@@ -446,7 +446,7 @@ fn retraction(old: &paxos::Durable<View>, new: &paxos::Durable<View>) -> Option<
 pub(super) fn settings(kinds: &[Kind], has_snapshots: bool) -> Settings {
     let members = kinds.iter().zip(1..).map(|(kind, id)| (MemberId(id), format!("m{id}"), *kind)).collect();
     Settings {
-        founding: Bootstrap { name: "model".into(), members, mode: "nvm".into() },
+        bootstrap: Bootstrap { name: "model".into(), members, mode: "nvm".into() },
         address: String::new(),
         timing: Timing::default(),
         snapshot_every_bytes: if has_snapshots { 1 } else { 1 << 20 },

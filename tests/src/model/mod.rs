@@ -58,6 +58,6 @@ pub use member::Rules;
 #[cfg(feature = "mutants")]
 pub use member::ViewMutant;
 pub use paxos::{PaxosBounds, PaxosModel, PaxosMutant};
-pub use quorums::{Found, Without, check_quorums};
+pub use quorums::{BrokenRule, SearchResult, check_quorums};
 pub use scenes::Scene;
 pub use views::{Grain, ViewBounds, ViewModel};

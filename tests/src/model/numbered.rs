@@ -11,20 +11,20 @@ pub(super) type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
 /// Observed values, keyed by the digest of their text.
 pub(super) struct Numbered<T> {
     by_digest: FastMap<u128, u32>,
-    pub(super) things: Vec<T>,
+    pub(super) values: Vec<T>,
 }
 
 impl<T: Debug> Numbered<T> {
     pub(super) fn new() -> Self {
-        Numbered { by_digest: FastMap::default(), things: Vec::new() }
+        Numbered { by_digest: FastMap::default(), values: Vec::new() }
     }
 
     pub(super) fn number(&mut self, thing: T) -> u32 {
         let digest = digest(&thing);
-        let next = self.things.len() as u32;
+        let next = self.values.len() as u32;
         let number = *self.by_digest.entry(digest).or_insert(next);
         if number == next {
-            self.things.push(thing);
+            self.values.push(thing);
         }
         number
     }

@@ -9,7 +9,7 @@
 use ::paxos::{Decree as _, Durable, Effects as Asked, Message, Node, NodeId, Sender};
 
 use super::plan::Plan;
-use super::protocol::{Choice, Effects, Event, Item, Protocol, Spent};
+use super::protocol::{Choice, Effects, Event, EventCounts, Item, Protocol};
 
 /// A bug that is injected around each node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -157,7 +157,7 @@ impl PaxosModel {
             return; // the same write is already pending and has the same effects
         }
         host.waiting.push(write);
-        out.is_beyond |= host.waiting.len() > WAITING_MAX;
+        out.exceeds_bounds |= host.waiting.len() > WAITING_MAX;
         if held {
             out.cost[HOLDS] += u8::from(was_free);
         } else {
@@ -187,10 +187,10 @@ impl PaxosModel {
             if self.bounds.is_strict {
                 out.violation = out.violation.take().or_else(|| unsupported_claim(&host.disk, &message));
             }
-            let beyond = message.place().is_some_and(|(instance, _, ballot)| {
+            let beyond = message.instance_and_ballot().is_some_and(|(instance, _, ballot)| {
                 instance > self.bounds.instances + 1 || ballot.round > self.bounds.rounds
             });
-            out.is_beyond |= beyond;
+            out.exceeds_bounds |= beyond;
             out.items.push(Item::Message { to: to as usize - 1, message: Said { from: host.who, message } });
         }
     }
@@ -214,7 +214,7 @@ impl PaxosModel {
         let plan = Plan { number, parent, acceptors: acceptors.collect(), tag, owner: last.owner };
         match host.node.propose(plan) {
             Ok(asked) => self.carry_out(host, asked, held, out),
-            Err(_) => out.is_beyond = true,
+            Err(_) => out.exceeds_bounds = true,
         }
     }
 }
@@ -242,7 +242,7 @@ fn retraction(old: &Durable<Plan>, new: &Durable<Plan>) -> Option<String> {
 
 /// Describes any claim in the message that the medium does not back up.
 fn unsupported_claim(disk: &Durable<Plan>, message: &Message<Plan>) -> Option<String> {
-    let (instance, _, ballot) = message.place()?;
+    let (instance, _, ballot) = message.instance_and_ballot()?;
     let finished = disk.last.number >= instance;
     let vote = disk.vote.as_ref().map(|vote| vote.ballot);
     let promised = finished || disk.promised >= Some(ballot);
@@ -274,15 +274,15 @@ impl Protocol for PaxosModel {
         (hosts.collect(), Vec::new())
     }
 
-    fn limits(&self) -> Spent {
-        let mut limits = Spent::default();
+    fn limits(&self) -> EventCounts {
+        let mut limits = EventCounts::default();
         limits[CRASHES] = self.bounds.crashes;
         limits[LOSSES] = self.bounds.losses;
         limits[HOLDS] = self.bounds.holds;
         limits
     }
 
-    fn stimuli(&self, member: usize, host: &Host, spent: &Spent, out: &mut Vec<Choice<Act>>) {
+    fn stimuli(&self, member: usize, host: &Host, spent: &EventCounts, out: &mut Vec<Choice<Act>>) {
         let mut offer = |stimulus| out.push(Choice { stimulus, helpers: 0 });
         let disk = host.node.durable();
         if member < self.bounds.proposers
@@ -348,7 +348,7 @@ impl Protocol for PaxosModel {
         match &said.message {
             Message::Decided { value } => value.number <= last,
             Message::Fetch { .. } | Message::Refused { .. } => self.bounds.instances > 1,
-            message => message.place().is_some_and(|(instance, ..)| instance <= last),
+            message => message.instance_and_ballot().is_some_and(|(instance, ..)| instance <= last),
         }
     }
 

@@ -7,7 +7,7 @@ use std::hash::Hash;
 pub const COUNTERS: usize = 8;
 
 /// How many times each bounded event has happened.
-pub type Spent = [u8; COUNTERS];
+pub type EventCounts = [u8; COUNTERS];
 
 /// The members and their behaviour.
 pub trait Protocol {
@@ -25,9 +25,9 @@ pub trait Protocol {
     where
         Self: Sized;
     /// Limit for each bounded event.
-    fn limits(&self) -> Spent;
+    fn limits(&self) -> EventCounts;
     /// Offers the actions that this member may take without receiving a message.
-    fn stimuli(&self, member: usize, local: &Self::Local, spent: &Spent, out: &mut Vec<Choice<Self::Stimulus>>);
+    fn stimuli(&self, member: usize, local: &Self::Local, spent: &EventCounts, out: &mut Vec<Choice<Self::Stimulus>>);
     /// Whether this member may delay its next write.
     fn may_hold(&self, member: usize, local: &Self::Local) -> bool;
     /// Runs an event. `locals` holds the acting member, followed by its helpers.
@@ -87,16 +87,16 @@ pub struct Effects<M, F> {
     /// New messages and facts.
     pub items: Vec<Item<M, F>>,
     /// Bounded events that it used.
-    pub cost: Spent,
+    pub cost: EventCounts,
     /// Whether the step exceeds the bounds or is impossible, in which case it is not explored.
-    pub is_beyond: bool,
+    pub exceeds_bounds: bool,
     /// A rule that the members violated.
     pub violation: Option<String>,
 }
 
 impl<M, F> Default for Effects<M, F> {
     fn default() -> Self {
-        Effects { items: Vec::new(), cost: Spent::default(), is_beyond: false, violation: None }
+        Effects { items: Vec::new(), cost: EventCounts::default(), exceeds_bounds: false, violation: None }
     }
 }
 

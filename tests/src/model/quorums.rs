@@ -17,7 +17,7 @@ use rsm::{ClusterId, Incarnation, Kind, MemberId, Slot, SlotState, View};
 
 /// A rule to break, to show that it is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Without {
+pub enum BrokenRule {
     /// All rules hold.
     Nothing,
     /// S12: n changes after a view whose barrier is not committed.
@@ -50,7 +50,7 @@ struct Row {
 
 /// Result of the search.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct SearchResult {
     /// Number of distinct rows.
     pub rows: usize,
     /// Number of allowed pairs of consecutive views.
@@ -60,7 +60,7 @@ pub struct Found {
 }
 
 /// Visits every row of at most `most` slots that is reachable from `first` in-sync voters.
-pub fn check_quorums(first: usize, most: usize, without: Without) -> Found {
+pub fn check_quorums(first: usize, most: usize, without: BrokenRule) -> SearchResult {
     let start = Row { holders: vec![(SlotState::InSync, true); first], stage: Stage::Committed };
     let mut ways: BTreeMap<String, Option<String>> = BTreeMap::from([(format!("{start:?}"), None)]);
     let mut frontier = VecDeque::from([start]);
@@ -77,12 +77,12 @@ pub fn check_quorums(first: usize, most: usize, without: Without) -> Found {
             }
             ways.insert(name.clone(), Some(format!("{row:?}")));
             if next.stage == Stage::Decided && !every_quorum_holds(&next) {
-                return Found { rows: ways.len(), successions, violation: Some(path_to(&ways, name)) };
+                return SearchResult { rows: ways.len(), successions, violation: Some(path_to(&ways, name)) };
             }
             frontier.push_back(next);
         }
     }
-    Found { rows: ways.len(), successions, violation: None }
+    SearchResult { rows: ways.len(), successions, violation: None }
 }
 
 fn path_to(ways: &BTreeMap<String, Option<String>>, last: String) -> Vec<String> {
@@ -95,7 +95,7 @@ fn path_to(ways: &BTreeMap<String, Option<String>>, last: String) -> Vec<String>
 }
 
 /// All possible rows of the same view after its next step.
-fn next_rows(row: &Row, without: Without) -> Vec<Row> {
+fn next_rows(row: &Row, without: BrokenRule) -> Vec<Row> {
     match row.stage {
         // The log is chosen from q reports, at least one of which contains the entry.
         Stage::Decided => vec![Row { stage: Stage::Begun, ..row.clone() }],
@@ -103,8 +103,8 @@ fn next_rows(row: &Row, without: Without) -> Vec<Row> {
             let quorum = view_of(&row.holders).majority();
             let counts = |state: SlotState| match state {
                 SlotState::InSync => true,
-                SlotState::Syncing => without == Without::InSyncAcks,
-                SlotState::Learner => without == Without::VotersOnly,
+                SlotState::Syncing => without == BrokenRule::InSyncAcks,
+                SlotState::Learner => without == BrokenRule::VotersOnly,
             };
             subsets(row.holders.len(), quorum)
                 .filter(|set| picked(&row.holders, *set).all(|(state, _)| counts(state)))
@@ -119,11 +119,11 @@ fn next_rows(row: &Row, without: Without) -> Vec<Row> {
 }
 
 /// Every view that may follow.
-fn next_views(row: &Row, most: usize, without: Without) -> Vec<Row> {
+fn next_views(row: &Row, most: usize, without: BrokenRule) -> Vec<Row> {
     let mut found = Vec::new();
     let previous = view_of(&row.holders);
-    let may_promote = row.stage != Stage::Decided || without == Without::BarrierHeld;
-    let may_change_n = row.stage == Stage::Committed || without == Without::CommittedBarrier;
+    let may_promote = row.stage != Stage::Decided || without == BrokenRule::BarrierHeld;
+    let may_change_n = row.stage == Stage::Committed || without == BrokenRule::CommittedBarrier;
     let mut offer = |slots: Vec<Slot>, holds: &dyn Fn(&Slot) -> bool| {
         for primary in slots.iter().filter(|slot| slot.state == SlotState::InSync).map(|slot| slot.member) {
             let before = View { primary, ..previous.clone() };

@@ -30,7 +30,7 @@ use std::hash::BuildHasherDefault;
 use std::time::Instant;
 
 use super::numbered::{FastMap, Mix, Numbered, mix};
-use super::protocol::{Event, Item, Protocol, Spent};
+use super::protocol::{Event, EventCounts, Item, Protocol};
 
 /// Limits of the search.
 #[derive(Clone, Copy, Debug)]
@@ -81,15 +81,15 @@ struct State {
     /// Index into `Search::ways`, which holds the step that led to this state.
     number: u32,
     locals: Box<[u32]>,
-    soup: Box<[u32]>,
-    spent: Spent,
+    items: Box<[u32]>,
+    spent: EventCounts,
 }
 
 /// Result of a local step.
 struct Step {
     locals: Box<[u32]>,
     items: Box<[u32]>,
-    cost: Spent,
+    cost: EventCounts,
     violation: Option<String>,
 }
 
@@ -99,14 +99,14 @@ type LocalAction<S> = (Action<S>, Box<[u32]>);
 /// A search in progress.
 struct Search<'a, P: Protocol> {
     protocol: &'a P,
-    limits: Spent,
+    limits: EventCounts,
     locals: Numbered<P::Local>,
     items: Numbered<Item<P::Message, P::Fact>>,
     deliveries: FastMap<(u32, u32, bool), Option<u32>>,
-    strokes: FastMap<LocalAction<P::Stimulus>, Option<u32>>,
+    local_steps: FastMap<LocalAction<P::Stimulus>, Option<u32>>,
     steps: Vec<Step>,
     /// How each state was first reached.
-    ways: Vec<(u32, Option<Action<P::Stimulus>>)>,
+    predecessors: Vec<(u32, Option<Action<P::Stimulus>>)>,
     visited: HashSet<u64, BuildHasherDefault<Mix>>,
     transitions: u64,
 }
@@ -120,9 +120,9 @@ pub fn explore<P: Protocol>(protocol: &P, bounds: Bounds) -> Report {
         locals: Numbered::new(),
         items: Numbered::new(),
         deliveries: FastMap::default(),
-        strokes: FastMap::default(),
+        local_steps: FastMap::default(),
         steps: Vec::new(),
-        ways: Vec::new(),
+        predecessors: Vec::new(),
         visited: HashSet::default(),
         transitions: 0,
     };
@@ -135,9 +135,9 @@ pub fn explore<P: Protocol>(protocol: &P, bounds: Bounds) -> Report {
     while let Some(state) = frontier.pop_front() {
         if state.number > last_of_depth {
             depth += 1;
-            last_of_depth = search.ways.len() as u32 - 1;
+            last_of_depth = search.predecessors.len() as u32 - 1;
         }
-        if depth >= bounds.depth || search.ways.len() >= bounds.states {
+        if depth >= bounds.depth || search.predecessors.len() >= bounds.states {
             is_exhaustive = false;
             break;
         }
@@ -148,10 +148,10 @@ pub fn explore<P: Protocol>(protocol: &P, bounds: Bounds) -> Report {
         }
     }
     Report {
-        states: search.ways.len(),
+        states: search.predecessors.len(),
         transitions: search.transitions,
-        locals: search.locals.things.len(),
-        items: search.items.things.len(),
+        locals: search.locals.values.len(),
+        items: search.items.values.len(),
         depth,
         is_exhaustive,
         seconds: begun.elapsed().as_secs_f64(),
@@ -169,9 +169,9 @@ impl<P: Protocol> Search<'_, P> {
         let mut soup: Vec<u32> = items.into_iter().map(|item| self.items.number(item)).collect();
         soup.sort_unstable();
         soup.dedup();
-        let state = State { number: 0, locals, soup: soup.into(), spent: Spent::default() };
+        let state = State { number: 0, locals, items: soup.into(), spent: EventCounts::default() };
         self.visited.insert(key(&state));
-        self.ways.push((0, None));
+        self.predecessors.push((0, None));
         state
     }
 
@@ -199,8 +199,8 @@ impl<P: Protocol> Search<'_, P> {
             if !self.visited.insert(key(&next)) {
                 continue;
             }
-            next.number = self.ways.len() as u32;
-            self.ways.push((state.number, Some(action)));
+            next.number = self.predecessors.len() as u32;
+            self.predecessors.push((state.number, Some(action)));
             if news && let Some(rule) = self.conflict(&next) {
                 return Some((rule, (state.number, action)));
             }
@@ -213,7 +213,7 @@ impl<P: Protocol> Search<'_, P> {
         let mut actions = Vec::new();
         let mut choices = Vec::new();
         for (actor, number) in state.locals.iter().enumerate() {
-            let local = &self.locals.things[*number as usize];
+            let local = &self.locals.values[*number as usize];
             let holds = self.protocol.may_hold(actor, local);
             let mut push = |helpers, what| {
                 actions.push(Action { actor: actor as u8, is_held: false, helpers, what });
@@ -226,8 +226,8 @@ impl<P: Protocol> Search<'_, P> {
             for choice in &choices {
                 push(choice.helpers, ActionKind::Own(choice.stimulus));
             }
-            for item in &state.soup {
-                if matches!(self.items.things[*item as usize], Item::Message { to, .. } if to == actor) {
+            for item in &state.items {
+                if matches!(self.items.values[*item as usize], Item::Message { to, .. } if to == actor) {
                     push(0, ActionKind::Deliver(*item));
                 }
             }
@@ -249,11 +249,11 @@ impl<P: Protocol> Search<'_, P> {
             }
         } else {
             let key = (action, members_of(action).map(|member| state.locals[member]).collect());
-            match self.strokes.get(&key) {
+            match self.local_steps.get(&key) {
                 Some(known) => *known,
                 None => {
                     let step = self.run(state, action);
-                    self.strokes.insert(key, step);
+                    self.local_steps.insert(key, step);
                     step
                 }
             }
@@ -264,16 +264,16 @@ impl<P: Protocol> Search<'_, P> {
     fn run(&mut self, state: &State, action: Action<P::Stimulus>) -> Option<u32> {
         let before: Vec<u32> = members_of(action).map(|member| state.locals[member]).collect();
         let mut locals: Vec<P::Local> =
-            before.iter().map(|number| self.locals.things[*number as usize].clone()).collect();
+            before.iter().map(|number| self.locals.values[*number as usize].clone()).collect();
         let event = match action.what {
             ActionKind::Own(stimulus) => Event::Own(stimulus),
-            ActionKind::Deliver(item) => match &self.items.things[item as usize] {
+            ActionKind::Deliver(item) => match &self.items.values[item as usize] {
                 Item::Message { message, .. } => Event::Message(message),
                 Item::Fact(_) => return None,
             },
         };
         let effects = self.protocol.run(&mut locals, event, action.is_held);
-        if effects.is_beyond && effects.violation.is_none() {
+        if effects.exceeds_bounds && effects.violation.is_none() {
             return None;
         }
         let locals: Box<[u32]> = locals.into_iter().map(|local| self.locals.number(local)).collect();
@@ -289,35 +289,35 @@ impl<P: Protocol> Search<'_, P> {
 
     /// Adds a step's messages and facts, and removes those that no longer matter. Returns whether there is a new fact.
     fn apply_effects(&self, next: &mut State, step: usize) -> bool {
-        let mut soup: Vec<u32> = Vec::with_capacity(next.soup.len() + self.steps[step].items.len());
-        soup.extend(next.soup.iter().filter(|item| self.is_relevant(next, **item)));
+        let mut soup: Vec<u32> = Vec::with_capacity(next.items.len() + self.steps[step].items.len());
+        soup.extend(next.items.iter().filter(|item| self.is_relevant(next, **item)));
         let mut news = false;
         for item in &self.steps[step].items {
             if let Err(_absent) = soup.binary_search(item)
                 && self.is_relevant(next, *item)
                 && self.keep_if_new(&mut soup, *item)
             {
-                news |= matches!(self.items.things[*item as usize], Item::Fact(_));
+                news |= matches!(self.items.values[*item as usize], Item::Fact(_));
                 soup.insert(soup.partition_point(|other| other < item), *item);
             }
         }
-        next.soup = soup.into();
+        next.items = soup.into();
         news
     }
 
     fn is_relevant(&self, next: &State, item: u32) -> bool {
-        match &self.items.things[item as usize] {
+        match &self.items.values[item as usize] {
             Item::Fact(_) => true,
             Item::Message { to, message } => {
-                !self.protocol.is_dead(&self.locals.things[next.locals[*to] as usize], message)
+                !self.protocol.is_dead(&self.locals.values[next.locals[*to] as usize], message)
             }
         }
     }
 
     /// Returns whether a message or fact adds new information, and if so, removes the facts that it implies.
     fn keep_if_new(&self, soup: &mut Vec<u32>, item: u32) -> bool {
-        let Item::Fact(new) = &self.items.things[item as usize] else { return true };
-        let known = |item: &u32| match &self.items.things[*item as usize] {
+        let Item::Fact(new) = &self.items.values[item as usize] else { return true };
+        let known = |item: &u32| match &self.items.values[*item as usize] {
             Item::Fact(fact) => Some(fact),
             Item::Message { .. } => None,
         };
@@ -329,8 +329,8 @@ impl<P: Protocol> Search<'_, P> {
     }
 
     fn conflict(&self, state: &State) -> Option<String> {
-        let facts: Vec<&P::Fact> = (state.soup.iter())
-            .filter_map(|item| match &self.items.things[*item as usize] {
+        let facts: Vec<&P::Fact> = (state.items.iter())
+            .filter_map(|item| match &self.items.values[*item as usize] {
                 Item::Fact(fact) => Some(fact),
                 Item::Message { .. } => None,
             })
@@ -342,7 +342,7 @@ impl<P: Protocol> Search<'_, P> {
     fn describe(&mut self, (state, action): &(u32, Action<P::Stimulus>)) -> Vec<String> {
         let mut actions = vec![*action];
         let mut at = *state;
-        while let (parent, Some(action)) = self.ways[at as usize] {
+        while let (parent, Some(action)) = self.predecessors[at as usize] {
             actions.push(action);
             at = parent;
         }
@@ -351,14 +351,15 @@ impl<P: Protocol> Search<'_, P> {
         let mut locals: Vec<u32> = locals.into_iter().map(|local| self.locals.number(local)).collect();
         let mut lines = Vec::new();
         for (count, action) in actions.into_iter().enumerate() {
-            let at = State { number: 0, locals: locals.clone().into(), soup: Box::new([]), spent: Spent::default() };
+            let at =
+                State { number: 0, locals: locals.clone().into(), items: Box::new([]), spent: EventCounts::default() };
             let step = self.step(&at, action);
             for (member, local) in members_of(action).zip(step.map_or(&[][..], |step| &self.steps[step].locals)) {
                 locals[member] = *local;
             }
             let what = match action.what {
                 ActionKind::Own(stimulus) => format!("{stimulus:?}"),
-                ActionKind::Deliver(item) => match &self.items.things[item as usize] {
+                ActionKind::Deliver(item) => match &self.items.values[item as usize] {
                     Item::Message { message, .. } => format!("takes {message:?}"),
                     Item::Fact(fact) => format!("{fact:?}"),
                 },
@@ -366,7 +367,7 @@ impl<P: Protocol> Search<'_, P> {
             let held = if action.is_held { ", its write is put off" } else { "" };
             lines.push(format!("{:>2}. member {}: {what}{held}", count + 1, action.actor + 1));
             for member in members_of(action) {
-                let local = &self.locals.things[locals[member] as usize];
+                let local = &self.locals.values[locals[member] as usize];
                 lines.push(format!("      {}: {}", member + 1, self.protocol.describe(local)));
             }
         }
@@ -384,6 +385,6 @@ fn members_of<S: Copy>(action: Action<S>) -> impl Iterator<Item = usize> {
 fn key(state: &State) -> u64 {
     let locals = state.locals.iter().enumerate();
     let locals = locals.fold(0, |key, (member, local)| key ^ mix((member as u64 + 1) << 40 | u64::from(*local)));
-    let soup = state.soup.iter().fold(locals, |key, item| key ^ mix(1 << 60 | u64::from(*item)));
+    let soup = state.items.iter().fold(locals, |key, item| key ^ mix(1 << 60 | u64::from(*item)));
     soup ^ mix(mix(u64::from_le_bytes(state.spent)) | 1 << 61)
 }

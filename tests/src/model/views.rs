@@ -20,7 +20,7 @@ use rsm::{Change, Identity, Incarnation, Input, MemberId, Message, Micros, Setti
 
 use super::facts::{Fact, conflict, covers};
 use super::member::{Member, NOW, Rank, Rules, Said, StepResult};
-use super::protocol::{Choice, Effects, Event, Item, Protocol, Spent};
+use super::protocol::{Choice, Effects, Event, EventCounts, Item, Protocol};
 use super::scenes::{Scene, begin};
 
 /// Time in µs after which the short timers fire (heartbeat, retransmission, report), but nobody is suspected yet.
@@ -147,7 +147,7 @@ pub enum Act {
 pub struct ViewModel {
     bounds: ViewBounds,
     settings: Settings,
-    first: (Vec<Member>, Vec<Item<Said, Fact>>),
+    initial_state: (Vec<Member>, Vec<Item<Said, Fact>>),
 }
 
 type StepEffects = Effects<Said, Fact>;
@@ -157,7 +157,7 @@ impl ViewModel {
     pub fn new(bounds: ViewBounds) -> ViewModel {
         let settings = super::member::settings(&bounds.scene.kinds(), bounds.scene == Scene::Witness);
         let first = begin(bounds.scene, &settings, bounds.rules);
-        ViewModel { bounds, settings, first }
+        ViewModel { bounds, settings, initial_state: first }
     }
 
     /// Runs an event on the first of the members.
@@ -176,41 +176,45 @@ impl ViewModel {
                 // it last heard from the previous store.
                 for _ in 0..if is_join { 2 } else { 1 } {
                     let now = if is_join { NOW + ALL_TIMERS } else { NOW };
-                    members[0].feed(now, input(said), heard);
+                    members[0].handle_input(now, input(said), heard);
                 }
             }
             Event::Own(Act::Beat | Act::Change) => {
                 let is_primary = matches!(members[0].rank, Rank::Primary { .. });
-                members[0].feed(NOW + if is_primary { HEARTBEAT } else { SHORT_TIMERS }, Input::Tick, heard);
+                members[0].handle_input(NOW + if is_primary { HEARTBEAT } else { SHORT_TIMERS }, Input::Tick, heard);
             }
             Event::Own(Act::Long) => {
                 out.cost[LONG_TIMEOUTS] = 1;
-                members[0].feed(NOW + ALL_TIMERS, Input::Tick, heard);
+                members[0].handle_input(NOW + ALL_TIMERS, Input::Tick, heard);
             }
             Event::Own(Act::Stand) => {
                 for helper in &mut members[1..] {
-                    helper.feed(NOW + SUSPICION_TIMEOUT, Input::Tick, heard);
+                    helper.handle_input(NOW + SUSPICION_TIMEOUT, Input::Tick, heard);
                 }
-                members[0].feed(NOW + SUSPICION_TIMEOUT, Input::Tick, heard);
-                members[0].feed(NOW + SUSPICION_TIMEOUT + PROPOSAL_DELAY, Input::Tick, heard);
+                members[0].handle_input(NOW + SUSPICION_TIMEOUT, Input::Tick, heard);
+                members[0].handle_input(NOW + SUSPICION_TIMEOUT + PROPOSAL_DELAY, Input::Tick, heard);
             }
             Event::Own(Act::HandOver) => {
                 out.cost[HAND_OVERS] = 1;
-                members[0].feed(NOW, Input::HandOver { to: None }, heard);
+                members[0].handle_input(NOW, Input::HandOver { to: None }, heard);
             }
             Event::Own(Act::Remove(member)) => {
                 out.cost[REMOVALS] = 1;
                 let change = Change::Remove { member: MemberId(member.into()) };
-                members[0].feed(NOW, Input::Change { tag: 0, change }, heard);
+                members[0].handle_input(NOW, Input::Change { tag: 0, change }, heard);
             }
             Event::Own(Act::Replace(member)) => {
                 out.cost[REPLACEMENTS] = 1;
                 let change = Change::Replace { member: MemberId(member.into()), address: format!("m{member}") };
-                members[0].feed(NOW, Input::Change { tag: 0, change }, heard);
+                members[0].handle_input(NOW, Input::Change { tag: 0, change }, heard);
             }
             Event::Own(Act::Command(tag)) => {
                 out.cost[COMMANDS] = 1;
-                members[0].feed(NOW, Input::Submit { tag: tag.into(), command: vec![tag], urgent: false }, heard);
+                members[0].handle_input(
+                    NOW,
+                    Input::Submit { tag: tag.into(), command: vec![tag], urgent: false },
+                    heard,
+                );
             }
             Event::Own(Act::Write) => members[0].write_one(heard),
             Event::Own(Act::Crash) => {
@@ -232,7 +236,7 @@ impl ViewModel {
         let life = if self.bounds.rules.reuses_lost_incarnation() { life } else { life + 1 };
         let identity = incarnation(member.identity.member, life);
         member.lose_store(identity, &self.settings);
-        member.feed(NOW + SHORT_TIMERS, Input::Tick, heard);
+        member.handle_input(NOW + SHORT_TIMERS, Input::Tick, heard);
     }
 
     /// Delivers messages between the members of a combined step until none are left. Other messages stay in flight.
@@ -250,7 +254,7 @@ impl ViewModel {
             if let Some(here) = here
                 && self.is_within_combined_step(&said.message, is_join)
             {
-                members[here].feed(NOW + SUSPICION_TIMEOUT, input(&said), heard);
+                members[here].handle_input(NOW + SUSPICION_TIMEOUT, input(&said), heard);
                 // Only records after the decision may be delayed, because there is no decision without the earlier
                 // ones.
                 if !(held && here == 0 && members[0].has_entered()) {
@@ -259,9 +263,9 @@ impl ViewModel {
                 queue.extend(heard.said.drain(..));
             }
             if !self.is_lost(&said.message) {
-                out.is_beyond |= self.exceeds_bounds(&said.message);
+                out.exceeds_bounds |= self.exceeds_bounds(&said.message);
                 let to = to.0 as usize - 1;
-                if to < self.first.0.len() {
+                if to < self.initial_state.0.len() {
                     out.items.push(Item::Message { to, message: said });
                 }
             }
@@ -304,7 +308,7 @@ impl ViewModel {
     fn exceeds_bounds(&self, message: &Message) -> bool {
         let Message::Paxos(message) = message else { return false };
         message
-            .place()
+            .instance_and_ballot()
             .is_some_and(|(instance, _, ballot)| instance > self.bounds.views || ballot.round > self.bounds.rounds)
     }
 
@@ -343,12 +347,12 @@ impl Protocol for ViewModel {
     type Stimulus = Act;
 
     fn start(&self) -> (Vec<Member>, Vec<Item<Said, Fact>>) {
-        self.first.clone()
+        self.initial_state.clone()
     }
 
-    fn limits(&self) -> Spent {
+    fn limits(&self) -> EventCounts {
         let bounds = &self.bounds;
-        let mut limits = Spent::default();
+        let mut limits = EventCounts::default();
         limits[COMMANDS] = bounds.commands;
         limits[CRASHES] = bounds.crashes;
         limits[LOSSES] = bounds.losses;
@@ -360,9 +364,9 @@ impl Protocol for ViewModel {
         limits
     }
 
-    fn stimuli(&self, index: usize, member: &Member, spent: &Spent, out: &mut Vec<Choice<Act>>) {
+    fn stimuli(&self, index: usize, member: &Member, spent: &EventCounts, out: &mut Vec<Choice<Act>>) {
         let bounds = &self.bounds;
-        let count = self.first.0.len();
+        let count = self.initial_state.0.len();
         let quorum = member.majority;
         let mut offer = |stimulus, helpers| out.push(Choice { stimulus, helpers });
         if member.rank == Rank::Gone {
@@ -442,7 +446,7 @@ impl Protocol for ViewModel {
             Event::Message(_) => None,
         };
         if members[0].rank == Rank::Gone || members[1..].iter().any(|helper| !helper.waiting.is_empty()) {
-            out.is_beyond = true;
+            out.exceeds_bounds = true;
             return out;
         }
         let puts_off = was_waiting || (held && members.len() == 1);
@@ -455,19 +459,19 @@ impl Protocol for ViewModel {
         let is_join = act == Some(Act::LoseStore);
         self.exchange(members, is_join, held, &mut heard, &mut out);
         if is_join {
-            members[0].feed(NOW + SHORT_TIMERS, Input::Tick, &mut heard);
+            members[0].handle_input(NOW + SHORT_TIMERS, Input::Tick, &mut heard);
             self.exchange(members, false, false, &mut heard, &mut out);
         }
         for member in members.iter_mut() {
-            member.settle();
-            out.is_beyond |= member.view > self.bounds.views;
+            member.finish_step();
+            out.exceeds_bounds |= member.view > self.bounds.views;
         }
         if held && !members[0].waiting.is_empty() {
             out.cost[HOLDS] = 1;
         } else if held {
-            out.is_beyond = true; // no write was delayed, so this is the same step as without a delay
+            out.exceeds_bounds = true; // no write was delayed, so this is the same step as without a delay
         }
-        out.is_beyond |= !self.reached_goal(act, before, members, has_proposed);
+        out.exceeds_bounds |= !self.reached_goal(act, before, members, has_proposed);
         out.items.extend(heard.facts.into_iter().map(Item::Fact));
         out.violation = heard.violation;
         out
@@ -484,7 +488,9 @@ impl Protocol for ViewModel {
         }
         match &said.message {
             Message::Paxos(paxos::Message::Decided { value }) => value.number <= receiver.view,
-            Message::Paxos(message) => message.place().is_some_and(|(instance, ..)| instance <= receiver.view),
+            Message::Paxos(message) => {
+                message.instance_and_ballot().is_some_and(|(instance, ..)| instance <= receiver.view)
+            }
             Message::Join { .. } => !matches!(receiver.rank, Rank::Primary { .. }),
             Message::Ack { view, .. } | Message::Mismatch { view, .. } if *view == receiver.view => {
                 !matches!(receiver.rank, Rank::Primary { .. })

@@ -119,7 +119,7 @@ impl TableBug {
                 if let Command::Acquire { name, .. } = &request.command
                     && waiter_count(machine, name) > 1
                 {
-                    *outcome = Outcome::Granted { token: FencingToken(machine.applied()), others_waiting: true };
+                    *outcome = Outcome::Granted { token: FencingToken(machine.applied_op()), others_waiting: true };
                 }
             }
             (Self::AnyRecoverer, _, Reply::Recovery(answer)) => *answer = RecoveryAnswer::Accepted,

@@ -20,17 +20,17 @@ const TIMEOUT_US: u64 = 15_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// Last view whose member list was read.
-    looked_at: u64,
+    last_read_view: u64,
     /// The outstanding request and its deadline.
-    under_way: Option<(Tag, u64)>,
+    in_flight: Option<(Tag, u64)>,
     /// The latest view at the time the request's deadline passed.
-    unknown_in: Option<u64>,
+    timed_out_in_view: Option<u64>,
 }
 
 impl World {
     /// Whether a requested change may still be decided.
     pub(crate) fn is_changing(&self) -> bool {
-        self.changes.under_way.is_some()
+        self.changes.in_flight.is_some()
     }
 
     /// Requests a member list change if the situation allows one.
@@ -38,7 +38,7 @@ impl World {
         if self.is_changing() {
             return;
         }
-        let (Some(view), Some(primary)) = (self.invariants.last_view().cloned(), self.serving()) else { return };
+        let (Some(view), Some(primary)) = (self.invariants.last_view().cloned(), self.active_primary()) else { return };
         let member = MemberId(index as u64 + 1);
         let listed = view.slot(member);
         let change = match fault {
@@ -51,7 +51,7 @@ impl World {
             Fault::Replace if listed.is_some_and(|slot| slot.state != SlotState::InSync) => {
                 Change::Replace { member, address: address_of(index) }
             }
-            Fault::Remove | Fault::Replace if self.must_refuse(&view, fault, index, primary) => {
+            Fault::Remove | Fault::Replace if self.must_reject(&view, fault, index, primary) => {
                 self.invariants.counters.hit("changes asked for that would leave too few");
                 match fault {
                     Fault::Remove => Change::Remove { member },
@@ -60,10 +60,10 @@ impl World {
             }
             _ => return,
         };
-        let tag = self.asking.attempts.next_tag();
+        let tag = self.clients.attempts.next_tag();
         self.trace
             .note(self.now, [30, index as u64, tag], || format!("an operator asks member {}: {change:?}", primary + 1));
-        self.changes.under_way = Some((tag, self.now + TIMEOUT_US));
+        self.changes.in_flight = Some((tag, self.now + TIMEOUT_US));
         self.invariants.counters.hit("changes of members asked for");
         self.deliver(primary, Input::Change { tag, change });
     }
@@ -71,7 +71,7 @@ impl World {
     /// Whether the primary must refuse to remove or replace this voter, because the change would leave too few in-sync
     /// members for a majority and the cluster would never be available again. The primary can detect this once no
     /// message from the lost members is still in flight.
-    fn must_refuse(&self, view: &View, fault: Fault, victim: usize, primary: usize) -> bool {
+    fn must_reject(&self, view: &View, fault: Fault, victim: usize, primary: usize) -> bool {
         let network = &self.plan.network;
         let on_its_way_us = 2 * (network.delay_us.1 + network.late_us.1);
         let seems_alive = |slot: &&Slot| {
@@ -103,9 +103,9 @@ impl World {
             Ok(number) => *number <= last,
             Err(error) => *error != ChangeError::Unknown,
         };
-        if is_known && self.changes.under_way.is_some_and(|(asked, _)| asked == tag) {
-            self.changes.under_way = None;
-            self.changes.unknown_in = None;
+        if is_known && self.changes.in_flight.is_some_and(|(asked, _)| asked == tag) {
+            self.changes.in_flight = None;
+            self.changes.timed_out_in_view = None;
         }
         self.start_listed();
     }
@@ -113,13 +113,13 @@ impl World {
     /// Reads each new member list, because a change may have taken effect even though its answer was lost.
     pub(crate) fn check_member_list(&mut self) {
         let number = self.invariants.last_view().map_or(0, |view| view.number);
-        if self.changes.under_way.is_some_and(|(_, until)| self.now >= until)
-            && number > *self.changes.unknown_in.get_or_insert(number)
+        if self.changes.in_flight.is_some_and(|(_, until)| self.now >= until)
+            && number > *self.changes.timed_out_in_view.get_or_insert(number)
         {
-            self.changes.under_way = None;
-            self.changes.unknown_in = None;
+            self.changes.in_flight = None;
+            self.changes.timed_out_in_view = None;
         }
-        if self.plan.spares > 0 && std::mem::replace(&mut self.changes.looked_at, number) != number {
+        if self.plan.spares > 0 && std::mem::replace(&mut self.changes.last_read_view, number) != number {
             self.start_listed();
         }
     }

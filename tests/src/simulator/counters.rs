@@ -195,7 +195,7 @@ impl Counters {
     }
 
     /// Counts a committed op, and its command or query, under the names of their variants.
-    pub(crate) fn executed(&mut self, op: &Op) {
+    pub(crate) fn count_op(&mut self, op: &Op) {
         self.hit(name_of(op));
         match op {
             Op::Request { request, .. } | Op::RequestWithin { request, .. } => self.hit(name_of(&request.command)),
@@ -205,7 +205,7 @@ impl Counters {
     }
 
     /// Counts a sent message if it marks a rare branch.
-    pub(crate) fn sent(&mut self, message: &Message) {
+    pub(crate) fn count_message(&mut self, message: &Message) {
         self.hit(match message {
             Message::Mismatch { .. } => "append mismatches",
             Message::Unmatched { .. } => "fetches that had to step back",
@@ -224,7 +224,7 @@ impl Counters {
     }
 
     /// Counts a record that became durable.
-    pub(crate) fn stored(&mut self, record: &Record) {
+    pub(crate) fn count_record(&mut self, record: &Record) {
         self.hit(match record {
             Record::TruncateAfter { .. } => "truncations",
             Record::SnapshotPart { offset: 0, .. } => "snapshots begun in parts",

@@ -25,7 +25,7 @@ enum Kind {
     /// A block of zeros.
     Zero,
     /// A block of garbage, generated from this number.
-    Rubbish(u64),
+    Garbage(u64),
 }
 
 /// The damaged places.
@@ -67,7 +67,7 @@ pub(crate) fn damage_last_frame_and_proofs(disk: &SimDisk) -> Places {
 fn damage_one(disk: &SimDisk, dice: &mut Dice) -> Option<(Kind, usize, usize)> {
     let kind = match dice.index(4) {
         0 => Kind::Zero,
-        1 => Kind::Rubbish(dice.number()),
+        1 => Kind::Garbage(dice.number()),
         _ => Kind::Flip,
     };
     let which = [0, 0, 0, 0, 1, 2][dice.index(6)];
@@ -93,7 +93,7 @@ fn damage_one(disk: &SimDisk, dice: &mut Dice) -> Option<(Kind, usize, usize)> {
                 disk.damage(which, near..near + 1, |bytes| bytes[0] ^= 1 << bit);
             }
         }
-        Kind::Zero | Kind::Rubbish(_) => {
+        Kind::Zero | Kind::Garbage(_) => {
             let block = *dice.pick(&[64, 512, 4096]);
             let start = at / block * block;
             disk.damage(which, start..(start + block).min(size), |bytes| fill(kind, bytes));
@@ -104,7 +104,7 @@ fn damage_one(disk: &SimDisk, dice: &mut Dice) -> Option<(Kind, usize, usize)> {
 
 fn fill(kind: Kind, bytes: &mut [u8]) {
     match kind {
-        Kind::Rubbish(number) => {
+        Kind::Garbage(number) => {
             let mut dice = Dice::new(number);
             for byte in bytes.iter_mut() {
                 *byte = dice.below(256) as u8;

@@ -38,7 +38,7 @@ impl Dice {
 
     /// A number in low..=high in which each power of two is about equally likely, because delays
     /// have long tails.
-    pub(crate) fn spread(&mut self, (low, high): (u64, u64)) -> u64 {
+    pub(crate) fn log_uniform(&mut self, (low, high): (u64, u64)) -> u64 {
         let low_bits = u64::from(low.max(1).ilog2());
         let high_bits = u64::from(high.max(1).ilog2());
         let bits = self.between((low_bits, high_bits));

@@ -30,8 +30,8 @@ impl Plan {
         plan.faults = vec![Fault::HangPrimary];
         plan.fault_every_us = (HANG_US, HANG_US);
         plan.short_pauses = None;
-        plan.unsafe_us = 2 * HANG_US - 1;
-        plan.bootstraps_in_peace = true;
+        plan.fault_phase_us = 2 * HANG_US - 1;
+        plan.bootstraps_without_faults = true;
         plan.majority_first = false;
         plan.snapshot_every_bytes = 256 << 10;
         plan.part_bytes = 64 << 10;
@@ -61,7 +61,7 @@ impl Plan {
         locks.others.strangers = 0;
         locks.others.limits = Default::default();
         locks.features.options = vec![Default::default(); clients];
-        locks.features.meddles = 0;
+        locks.features.interferes = 0;
         locks.probed_max = 1;
         locks.flush_fails = 0;
         locks.gives_up = 0;
@@ -82,9 +82,9 @@ impl Plan {
 
 impl World {
     pub(crate) fn hang_primary(&mut self) {
-        let Some(primary) = self.serving() else { return };
+        let Some(primary) = self.active_primary() else { return };
         if let Some(process) = &mut self.members[primary].process {
-            process.paused_until = self.safe_at;
+            process.paused_until = self.faults_end_at;
         }
         self.invariants.counters.hit("hung primaries");
         if self.plan.locks.has_storm {

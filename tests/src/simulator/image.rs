@@ -163,7 +163,7 @@ impl Image {
 
     /// Updates the image to match the opened store, including released entries that are still present and possibly an
     /// older snapshot. Also returns those entries.
-    pub(crate) fn completed(mut self, found: &StoredState) -> (Image, Vec<Arc<Entry>>) {
+    pub(crate) fn aligned_with(mut self, found: &StoredState) -> (Image, Vec<Arc<Entry>>) {
         let (released, left_behind) = self.difference(found);
         self.entries.drain(..left_behind);
         let extra: Vec<Arc<Entry>> = found.entries[..released].iter().map(|entry| Arc::new(entry.clone())).collect();

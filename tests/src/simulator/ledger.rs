@@ -24,7 +24,7 @@ pub(crate) struct Op {
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownEntry {
     entry: Arc<Entry>,
     /// Incarnations that ever held the entry durably in their logs.
     holders: Vec<Incarnation>,
@@ -34,7 +34,7 @@ struct Known {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     plan: Plan,
-    entries: BTreeMap<Viewstamp, Known>,
+    entries: BTreeMap<Viewstamp, KnownEntry>,
     /// The last op of each incarnation's installed snapshots. The incarnation holds everything below that op.
     installed: BTreeMap<Incarnation, u64>,
     /// Committed entries, ascending.
@@ -45,7 +45,7 @@ pub(crate) struct Ledger {
     reference: Option<Replicated>,
     /// Hash of the empty machine.
     first_hash: u64,
-    done: BTreeMap<CommandId, u64>,
+    op_by_command: BTreeMap<CommandId, u64>,
 }
 
 impl Ledger {
@@ -66,7 +66,7 @@ impl Ledger {
             ops: Vec::new(),
             first_hash: reference.hash(),
             reference: Some(reference),
-            done: BTreeMap::new(),
+            op_by_command: BTreeMap::new(),
         }
     }
 
@@ -97,11 +97,11 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if a different entry with this viewstamp has been seen.
-    pub(crate) fn see(&mut self, entry: &Arc<Entry>) -> Check {
+    pub(crate) fn note_entry(&mut self, entry: &Arc<Entry>) -> Check {
         let known = self
             .entries
             .entry(entry.viewstamp)
-            .or_insert_with(|| Known { entry: Arc::clone(entry), holders: Vec::new() });
+            .or_insert_with(|| KnownEntry { entry: Arc::clone(entry), holders: Vec::new() });
         if !Arc::ptr_eq(&known.entry, entry) && known.entry != *entry {
             return Err(Violation::new(
                 "equal viewstamps have equal bytes",
@@ -115,7 +115,7 @@ impl Ledger {
     }
 
     /// Records that a store holds an entry durably.
-    pub(crate) fn hold(&mut self, holder: Incarnation, viewstamp: Viewstamp) {
+    pub(crate) fn note_held(&mut self, holder: Incarnation, viewstamp: Viewstamp) {
         if let Some(known) = self.entries.get_mut(&viewstamp)
             && !known.holders.contains(&holder)
         {
@@ -124,13 +124,13 @@ impl Ledger {
     }
 
     /// Records that a store holds another member's snapshot durably.
-    pub(crate) fn install(&mut self, holder: Incarnation, op: u64) {
+    pub(crate) fn note_installed(&mut self, holder: Incarnation, op: u64) {
         let last = self.installed.entry(holder).or_default();
         *last = op.max(*last);
     }
 
     /// Whether a store ever held everything up to this viewstamp durably.
-    pub(crate) fn held(&self, holder: Incarnation, viewstamp: Viewstamp) -> bool {
+    pub(crate) fn ever_held(&self, holder: Incarnation, viewstamp: Viewstamp) -> bool {
         viewstamp == Viewstamp::default()
             || self.entries.get(&viewstamp).is_some_and(|known| known.holders.contains(&holder))
             || self.installed.get(&holder).is_some_and(|op| *op >= viewstamp.op && self.is_committed(viewstamp))
@@ -202,13 +202,13 @@ impl Ledger {
     }
 
     /// Lends the reference machine to the caller, who executes this entry on it.
-    pub(crate) fn begin(&mut self, entry: &Entry) -> Replicated {
+    pub(crate) fn take_reference(&mut self, entry: &Entry) -> Replicated {
         self.committed.push(entry.viewstamp);
         self.reference.take().expect("one entry is executed at a time")
     }
 
     /// Takes the reference machine back.
-    pub(crate) fn end(&mut self, reference: Replicated) {
+    pub(crate) fn return_reference(&mut self, reference: Replicated) {
         self.reference = Some(reference);
     }
 
@@ -216,10 +216,10 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if the command has been executed before.
-    pub(crate) fn executed(&mut self, op: u64, hash: u64, command: Option<&[u8]>) -> Check {
+    pub(crate) fn note_executed(&mut self, op: u64, hash: u64, command: Option<&[u8]>) -> Check {
         let id = if self.plan.workload == Workload::Register { command.and_then(decode_command) } else { None };
         self.ops.push(Op { hash, command: id });
-        match id.and_then(|id| self.done.insert(id, op)) {
+        match id.and_then(|id| self.op_by_command.insert(id, op)) {
             None => Ok(()),
             Some(before) => {
                 let detail = format!("command {id:?} is op {before} and op {op}");
@@ -230,6 +230,6 @@ impl Ledger {
 
     /// Op that executed this command.
     pub(crate) fn op_of(&self, command: CommandId) -> Option<u64> {
-        self.done.get(&command).copied()
+        self.op_by_command.get(&command).copied()
     }
 }

@@ -34,14 +34,14 @@ pub(crate) struct Replicated {
     service: Service,
     /// Last op executed here, or 0 after a restore.
     op: u64,
-    fresh: Vec<Executed>,
+    newly_executed: Vec<Executed>,
     /// An op that arrived out of order, as (last, next). It is only reported once.
-    disorder: Option<(u64, u64)>,
+    out_of_order: Option<(u64, u64)>,
     /// Maximum size of a snapshot part, in bytes. It is kept small so that even a run's small states have many parts.
     part_bytes: usize,
     /// The snapshot that is being taken in parts.
-    under_way: Option<PendingSnapshot>,
-    parted: MultipartResults,
+    pending_snapshot: Option<PendingSnapshot>,
+    multipart_results: MultipartResults,
     bug: Option<Bug>,
 }
 
@@ -49,15 +49,15 @@ pub(crate) struct Replicated {
 #[derive(Debug)]
 struct PendingSnapshot {
     whole: Vec<u8>,
-    given: usize,
-    began_at: u64,
+    emitted_bytes: usize,
+    start_op: u64,
 }
 
 /// The results of snapshots taken in parts since the last check.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MultipartResults {
     /// The op of a snapshot that differed from the state at that op.
-    pub(crate) torn: Option<u64>,
+    pub(crate) torn_op: Option<u64>,
     /// Number of snapshots that were finished after further ops had been executed.
     pub(crate) overtaken: u64,
 }
@@ -71,7 +71,16 @@ impl Replicated {
             Workload::Locks => Service::Locks(Box::new(Machine::new(plan.locks.others.limits))),
         };
         let parted = MultipartResults::default();
-        Replicated { service, op: 0, fresh: Vec::new(), disorder: None, part_bytes, under_way: None, parted, bug: None }
+        Replicated {
+            service,
+            op: 0,
+            newly_executed: Vec::new(),
+            out_of_order: None,
+            part_bytes,
+            pending_snapshot: None,
+            multipart_results: parted,
+            bug: None,
+        }
     }
 
     /// The same machine with the run's injected bug, if that is a state machine bug.
@@ -81,18 +90,20 @@ impl Replicated {
 
     /// Results of snapshots since the last call.
     pub(crate) fn take_multipart_results(&mut self) -> MultipartResults {
-        std::mem::take(&mut self.parted)
+        std::mem::take(&mut self.multipart_results)
     }
 
     /// Whether a snapshot still has parts to come.
     pub(crate) fn is_in_snapshot(&self) -> bool {
-        self.under_way.is_some()
+        self.pending_snapshot.is_some()
     }
 
     /// Checks a snapshot part and passes it on. If the machine returns its snapshot whole, it is split into parts here.
     fn check_part(&mut self, part: Option<SnapshotPart>) -> SnapshotPart {
-        let Some(under_way) = &mut self.under_way else { return SnapshotPart { bytes: Vec::new(), is_last: true } };
-        let PendingSnapshot { whole, given, began_at } = under_way;
+        let Some(under_way) = &mut self.pending_snapshot else {
+            return SnapshotPart { bytes: Vec::new(), is_last: true };
+        };
+        let PendingSnapshot { whole, emitted_bytes: given, start_op: began_at } = under_way;
         let rest = &whole[*given..];
         let part = part.unwrap_or_else(|| {
             let bytes = rest[..rest.len().min(self.part_bytes)].to_vec();
@@ -101,19 +112,19 @@ impl Replicated {
         // The last part may be empty, because a machine may not know in advance that nothing is left.
         let is_right = rest.starts_with(&part.bytes) && (!part.is_last || part.bytes.len() == rest.len());
         if !is_right {
-            self.parted.torn.get_or_insert(*began_at);
+            self.multipart_results.torn_op.get_or_insert(*began_at);
         }
         *given = (*given + part.bytes.len()).min(whole.len());
         if part.is_last {
-            self.parted.overtaken += u64::from(self.op > *began_at);
-            self.under_way = None;
+            self.multipart_results.overtaken += u64::from(self.op > *began_at);
+            self.pending_snapshot = None;
         }
         part
     }
 
     /// The ops executed since the last call, and any op that arrived out of order, as (last, next).
     pub(crate) fn take_executed(&mut self) -> (Vec<Executed>, Option<(u64, u64)>) {
-        (std::mem::take(&mut self.fresh), self.disorder.take())
+        (std::mem::take(&mut self.newly_executed), self.out_of_order.take())
     }
 
     /// Last executed op.
@@ -140,7 +151,7 @@ impl Replicated {
 impl StateMachine for Replicated {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
         if op <= self.op {
-            self.disorder.get_or_insert((self.op, op));
+            self.out_of_order.get_or_insert((self.op, op));
         }
         self.op = op;
         let answer = match (&mut self.service, self.bug) {
@@ -152,7 +163,7 @@ impl StateMachine for Replicated {
             (Service::Locks(machine), _) => machine.apply(op, command),
         };
         let hash = self.hash();
-        self.fresh.push(Executed { op, hash });
+        self.newly_executed.push(Executed { op, hash });
         answer
     }
 
@@ -165,7 +176,7 @@ impl StateMachine for Replicated {
     }
 
     fn begin_snapshot(&mut self, budget_bytes: usize) -> SnapshotPart {
-        self.under_way = Some(PendingSnapshot { whole: self.snapshot(), given: 0, began_at: self.op });
+        self.pending_snapshot = Some(PendingSnapshot { whole: self.snapshot(), emitted_bytes: 0, start_op: self.op });
         let budget_bytes = budget_bytes.min(self.part_bytes);
         let part = match &mut self.service {
             Service::Locks(machine) => Some(machine.begin_snapshot(budget_bytes)),
@@ -184,7 +195,7 @@ impl StateMachine for Replicated {
     }
 
     fn abandon_snapshot(&mut self) {
-        self.under_way = None;
+        self.pending_snapshot = None;
         if let Service::Locks(machine) = &mut self.service {
             machine.abandon_snapshot();
         }
@@ -192,7 +203,7 @@ impl StateMachine for Replicated {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.op = 0;
-        self.under_way = None;
+        self.pending_snapshot = None;
         if self.bug == Some(Bug::RestoresNothing) {
             return Ok(());
         }

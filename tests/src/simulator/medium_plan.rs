@@ -61,7 +61,7 @@ pub(crate) struct MediumPlan {
     /// Probability that a planned stop is clean.
     pub(crate) stops_clean: u64,
     /// Duration of a process or machine pause, in µs.
-    pub(crate) still_us: (u64, u64),
+    pub(crate) pause_us: (u64, u64),
     /// Size of a clock jump, in µs.
     pub(crate) jump_us: (u64, u64),
 }
@@ -95,11 +95,11 @@ impl MediumPlan {
             flush_proof_is_sync: dice.chance(300_000),
             log_bytes: LOG_BYTES.0 as u64,
             machine_dies: *dice.pick(&[0, 300_000, 800_000]),
-            crash_in_flush: if dice.chance(500_000) { dice.spread((300, 20_000)) } else { 0 },
+            crash_in_flush: if dice.chance(500_000) { dice.log_uniform((300, 20_000)) } else { 0 },
             interrupt: *dice.pick(&[0, 100_000, 400_000]),
             stops_clean: 500_000,
-            still_us: (300_000, dice.spread((1_000_000, 20_000_000))),
-            jump_us: (1_000, dice.spread((10_000, 60_000_000))),
+            pause_us: (300_000, dice.log_uniform((1_000_000, 20_000_000))),
+            jump_us: (1_000, dice.log_uniform((10_000, 60_000_000))),
         }
     }
 
@@ -144,7 +144,7 @@ impl MediumPlan {
             crash_in_flush: 0,
             interrupt: 0,
             stops_clean: 0,
-            still_us: (1, 1),
+            pause_us: (1, 1),
             jump_us: (1, 1),
         }
     }

@@ -26,7 +26,7 @@ struct Clock {
     rate: u64,
     slept_us: u64,
     /// Start and end of the machine's last suspension.
-    sleep: (u64, u64),
+    last_sleep: (u64, u64),
 }
 
 /// A member.
@@ -34,14 +34,14 @@ struct Clock {
 pub(crate) struct Member {
     pub(crate) store: Store,
     /// Set in `ring` mode.
-    pub(crate) pair: Option<RingState>,
+    pub(crate) ring_state: Option<RingState>,
     /// The process, if it is running.
     pub(crate) process: Option<Process>,
     /// A process that is repairing its log. The member is down in the meantime.
     pub(crate) repairing: Option<Repairing>,
     pub(crate) flush_is_slow: bool,
     /// Whether a start is scheduled.
-    pub(crate) starts: bool,
+    pub(crate) is_start_scheduled: bool,
     /// When it last lost its store.
     pub(crate) lost_at: u64,
 }
@@ -60,7 +60,7 @@ pub(crate) struct Process {
     /// Inputs that have arrived and are waiting for the next step.
     pub(crate) inbox: VecDeque<Input>,
     /// Whether a step is scheduled.
-    pub(crate) wakes: bool,
+    pub(crate) is_wake_scheduled: bool,
     /// End of a pause in true time.
     pub(crate) paused_until: u64,
     /// Messages that are held until their record is durable.
@@ -69,7 +69,7 @@ pub(crate) struct Process {
     pub(crate) flushing: bool,
     /// Snapshots that did not fit on the disk. The core learns of them before it learns which later
     /// records are durable.
-    pub(crate) no_room: Vec<Viewstamp>,
+    pub(crate) abandoned_snapshots: Vec<Viewstamp>,
     pub(crate) serving: bool,
     /// The lock service's edge.
     pub(crate) edge: Edge,
@@ -79,28 +79,28 @@ impl Member {
     pub(crate) fn new(identity: Identity, plan: &MediumPlan, mutation: Mutation, dice: &mut Dice) -> Self {
         Member {
             store: Store::format(identity, plan, mutation),
-            pair: (plan.durability == Durability::Ring).then(|| RingState::new(dice)),
+            ring_state: (plan.durability == Durability::Ring).then(|| RingState::new(dice)),
             process: None,
             repairing: None,
             flush_is_slow: false,
-            starts: false,
+            is_start_scheduled: false,
             lost_at: 0,
         }
     }
 
     /// Last decided view that the member knows or is about to store.
     pub(crate) fn known_view(&self) -> Option<&View> {
-        self.store.asked.control.config.as_ref().map(|config| &config.last)
+        self.store.expected.control.config.as_ref().map(|config| &config.last)
     }
 
     /// View that the member has entered or is about to enter.
-    pub(crate) fn entered(&self) -> Option<&View> {
+    pub(crate) fn entered_view(&self) -> Option<&View> {
         let Identity { member, incarnation } = self.store.identity;
         self.known_view().filter(|view| view.lists(member, incarnation))
     }
 
     pub(crate) fn cluster(&self) -> ClusterId {
-        self.store.asked.control.cluster()
+        self.store.expected.control.cluster()
     }
 
     /// Starts the process from the store's contents.
@@ -118,7 +118,7 @@ impl Member {
     ) -> Result<(), String> {
         let index = (self.store.identity.member.0 - 1) as usize;
         let settings = Settings {
-            founding: bootstrap.clone(),
+            bootstrap: bootstrap.clone(),
             address: address_of(index),
             timing: plan.timing,
             snapshot_every_bytes: plan.snapshot_every_bytes,
@@ -129,23 +129,23 @@ impl Member {
             offset: dice.below(MILLION * 1000),
             rate: dice.between(plan.clock_rate),
             slept_us: 0,
-            sleep: (0, 0),
+            last_sleep: (0, 0),
         };
-        let machine = Replicated::new(plan, plan.ballast_bytes, plan.part_bytes).with_bug(mutation);
+        let machine = Replicated::new(plan, plan.padding_bytes, plan.part_bytes).with_bug(mutation);
         let recovered = self.store.take_found().ok_or("the store was not recovered")?;
         let mut replica = Replica::new(settings, recovered, machine, dice.number(), clock.read(now))?;
-        let ring = self.pair.as_ref().map(|pair| pair.begin(&mut replica, plan.timing, clock.read(now)));
+        let ring = self.ring_state.as_ref().map(|pair| pair.begin(&mut replica, plan.timing, clock.read(now)));
         self.process = Some(Process {
             replica,
             ring,
             run,
             clock,
             inbox: VecDeque::new(),
-            wakes: false,
+            is_wake_scheduled: false,
             paused_until: 0,
             held: Vec::new(),
             flushing: false,
-            no_room: Vec::new(),
+            abandoned_snapshots: Vec::new(),
             serving: false,
             edge: Edge::default(),
         });
@@ -161,16 +161,16 @@ impl Process {
 
     /// Suspends the machine and its clock until this time.
     pub(crate) fn sleep(&mut self, now: u64, until: u64) {
-        let (from, before) = self.clock.sleep;
+        let (from, before) = self.clock.last_sleep;
         if before <= now {
             self.clock.slept_us += before - from;
-            self.clock.sleep = (now, until);
+            self.clock.last_sleep = (now, until);
         }
     }
 
     /// Whether the machine is suspended.
     pub(crate) fn is_asleep(&self, now: u64) -> bool {
-        now < self.clock.sleep.1
+        now < self.clock.last_sleep.1
     }
 
     /// Moves the clock ahead.
@@ -193,7 +193,7 @@ impl Process {
 
 impl Clock {
     fn read(&self, now: u64) -> Micros {
-        let (from, until) = self.sleep;
+        let (from, until) = self.last_sleep;
         let slept = self.slept_us + now.min(until).saturating_sub(from);
         self.offset + (now - self.started_at - slept) * self.rate / MILLION
     }

@@ -44,7 +44,7 @@ impl Network {
             return [Some(dice.between(plan.delay_us)), None];
         }
         let delay = |dice: &mut Dice| {
-            dice.between(plan.delay_us) + if dice.chance(plan.late) { dice.spread(plan.late_us) } else { 0 }
+            dice.between(plan.delay_us) + if dice.chance(plan.late) { dice.log_uniform(plan.late_us) } else { 0 }
         };
         if dice.chance(plan.loss) {
             return [None, None];

@@ -25,24 +25,24 @@ impl World {
     pub(crate) fn run(&mut self) -> Check {
         self.trace.note(0, [0; 3], || format!("{:?}", self.plan));
         for index in 0..self.plan.members {
-            let wait = self.dice.spread((1, 400_000));
-            self.members[index].starts = true;
+            let wait = self.dice.log_uniform((1, 400_000));
+            self.members[index].is_start_scheduled = true;
             self.schedule(wait, Event::Start(index));
         }
-        for client in 0..self.asking.clients.len() {
+        for client in 0..self.clients.clients.len() {
             let wait = self.dice.between(self.plan.think_us);
             self.schedule(wait, Event::Ask(client));
         }
         if self.plan.workload == Workload::Locks {
             self.begin_locks();
         }
-        if self.plan.bootstraps_in_peace {
+        if self.plan.bootstraps_without_faults {
             self.expect("a new cluster serves", |world| world.invariants.has_served())?;
         }
-        self.unsafe_now = true;
+        self.faults_enabled = true;
         self.set_slowness(self.plan.slowness);
         self.begin_short_pauses();
-        let wait = self.dice.spread(self.plan.fault_every_us);
+        let wait = self.dice.log_uniform(self.plan.fault_every_us);
         self.schedule(wait, Event::Fault);
         if self.plan.workload == Workload::Locks {
             self.begin_lock_faults();
@@ -50,8 +50,8 @@ impl World {
         if let Some(scenario) = self.scenario {
             self.play(scenario)?;
         }
-        self.safe_at = self.now + self.plan.unsafe_us;
-        self.run_until(self.safe_at, |_| false)?;
+        self.faults_end_at = self.now + self.plan.fault_phase_us;
+        self.run_until(self.faults_end_at, |_| false)?;
         self.end_faults();
         self.serve_while_slow()?;
         let safe_at = self.now;
@@ -74,7 +74,7 @@ impl World {
 
     /// Ends all faults.
     fn end_faults(&mut self) {
-        self.unsafe_now = false;
+        self.faults_enabled = false;
         self.network.end_all_faults();
         self.plan.network.delay_us.1 = self.plan.network.delay_us.1.min(CALM_DELAY_US);
         self.plan.store.flush_us.0 = self.plan.store.flush_us.0.min(CALM_DELAY_US);
@@ -98,13 +98,13 @@ impl World {
         for (index, away) in away.iter().enumerate() {
             if *away {
                 self.crash(index)?;
-                self.members[index].starts = true;
+                self.members[index].is_start_scheduled = true;
             }
         }
         self.start_all(&away);
         let answers = self.answers_ok;
         self.expect("a majority of the in-sync stores serves", |world| {
-            world.serving().is_some() && world.answers_ok >= answers + PROOF_ANSWERS
+            world.active_primary().is_some() && world.answers_ok >= answers + PROOF_ANSWERS
         })
     }
 
@@ -149,8 +149,8 @@ impl World {
                 Some(view) => view.slot(member).is_some(),
             };
             if !away && listed && self.members[index].process.is_none() {
-                self.members[index].starts = true;
-                let wait = self.dice.spread((1, 300_000));
+                self.members[index].is_start_scheduled = true;
+                let wait = self.dice.log_uniform((1, 300_000));
                 self.schedule(wait, Event::Start(index));
             }
         }
@@ -173,7 +173,7 @@ impl World {
         if self.plan.workload == Workload::Locks {
             self.settle_locks()?;
         }
-        self.clients_rest = true;
+        self.clients_are_stopped = true;
         self.expect("all members reach the same state", |world| world.is_healthy() && world.all_caught_up())?;
         self.run_until((safe_at + SETTLE_US).max(self.now), |_| false)?;
         self.expect("all members stay in the same state", |world| world.is_healthy() && world.all_caught_up())?;
@@ -184,7 +184,7 @@ impl World {
         }
         // A very late command may have arrived just before.
         self.expect("all members end in the same state", World::all_caught_up)?;
-        if !self.asking.book.judge()? {
+        if !self.clients.recorder.check_history()? {
             self.invariants.counters.hit("histories too long to judge");
         }
         self.judge_lock_history()?;
@@ -207,7 +207,7 @@ impl World {
             && self.listed().all(|(_, member)| {
                 let learns = last.slot(member.store.identity.member).is_some_and(stays);
                 member.process.is_some()
-                    && member.entered() == Some(last)
+                    && member.entered_view() == Some(last)
                     && (learns || store_losses::has_intact_store(member, Some(last)))
             })
     }

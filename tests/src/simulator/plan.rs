@@ -164,14 +164,14 @@ pub(crate) struct Plan {
     pub(crate) witness: (bool, bool),
     pub(crate) clients: usize,
     /// Duration of the first half in µs.
-    pub(crate) unsafe_us: u64,
+    pub(crate) fault_phase_us: u64,
     /// No fault happens until a primary is active.
-    pub(crate) bootstraps_in_peace: bool,
+    pub(crate) bootstraps_without_faults: bool,
     pub(crate) timing: Timing,
     pub(crate) snapshot_every_bytes: usize,
     pub(crate) log_capacity_bytes: usize,
     /// Additional state in bytes, which makes snapshots larger than one chunk.
-    pub(crate) ballast_bytes: usize,
+    pub(crate) padding_bytes: usize,
     /// Maximum size of a snapshot part, in bytes.
     pub(crate) part_bytes: usize,
     pub(crate) command_bytes: (u64, u64),
@@ -188,7 +188,7 @@ pub(crate) struct Plan {
     /// Rate of the local clocks, in parts per million of true time.
     pub(crate) clock_rate: (u64, u64),
     /// Time in µs between an input and the step that processes it. Inputs that arrive in between share that step.
-    pub(crate) group_us: (u64, u64),
+    pub(crate) batch_delay_us: (u64, u64),
     /// After the faults, only a majority comes back at first, and must serve clients.
     pub(crate) majority_first: bool,
     /// Slow disks and links, which outlast the other faults.
@@ -224,7 +224,7 @@ impl Plan {
         let locks = LockPlan::draw(&mut later, seed);
         let members = options.members;
         let drawn = [3, 3, 3, 3, 3, 3, 5, 5, 5, 1][dice.index(10)];
-        let snapshot_every_bytes = dice.spread((2 << 10, 256 << 10)) as usize;
+        let snapshot_every_bytes = dice.log_uniform((2 << 10, 256 << 10)) as usize;
         let mut plan = Plan {
             workload,
             locks,
@@ -232,23 +232,23 @@ impl Plan {
             spares: 0,
             witness: (false, false),
             clients: dice.between((1, 5)) as usize,
-            unsafe_us: dice.between((2_000_000, 12_000_000)),
-            bootstraps_in_peace: dice.chance(700_000),
+            fault_phase_us: dice.between((2_000_000, 12_000_000)),
+            bootstraps_without_faults: dice.chance(700_000),
             timing: Self::draw_timing(dice),
             snapshot_every_bytes,
             log_capacity_bytes: snapshot_every_bytes * dice.between((6, 20)) as usize,
-            ballast_bytes: if dice.chance(60_000) { 600 << 10 } else { 0 },
+            padding_bytes: if dice.chance(60_000) { 600 << 10 } else { 0 },
             part_bytes: 0,
-            command_bytes: (16, dice.spread((16, 600))),
-            think_us: (0, dice.spread((200, 100_000))),
+            command_bytes: (16, dice.log_uniform((16, 600))),
+            think_us: (0, dice.log_uniform((200, 100_000))),
             network: Self::draw_network(dice),
             store: Self::draw_store(dice),
             medium: MediumPlan::draw(&mut media, seed, options.durability),
-            fault_every_us: (1_000, dice.spread((20_000, 1_500_000))),
+            fault_every_us: (1_000, dice.log_uniform((20_000, 1_500_000))),
             faults: Self::draw_faults(dice),
-            down_us: (1_000, dice.spread((20_000, 3_000_000))),
+            down_us: (1_000, dice.log_uniform((20_000, 3_000_000))),
             clock_rate: if dice.chance(500_000) { (900_000, 1_100_000) } else { (MILLION, MILLION) },
-            group_us: (0, dice.spread((1, 2_000))),
+            batch_delay_us: (0, dice.log_uniform((1, 2_000))),
             majority_first: dice.chance(500_000),
             slowness: None,
             short_pauses: None,
@@ -260,18 +260,18 @@ impl Plan {
             let times = later.between((1, 4)) as usize;
             plan.faults.extend([Fault::Add, Fault::Remove, Fault::Replace].repeat(times));
             plan.spares = later.between((1, 2)) as usize;
-            plan.unsafe_us *= 2;
+            plan.fault_phase_us *= 2;
         }
         plan.witness = (plan.members >= 3 && later.chance(150_000), later.chance(300_000));
         if workload == Workload::Locks {
             plan.clock_rate = plan.locks.clock_rate;
-            plan.ballast_bytes = 0;
+            plan.padding_bytes = 0;
             plan.make_room_for_transfers(seed);
             plan.draw_reservations(seed);
             // Leases rely on clocks that run at about the right rate.
             plan.faults.retain(|fault| *fault != Fault::ClockJump);
         }
-        plan.part_bytes = later.spread((64, 64 << 10)) as usize + plan.ballast_bytes / LARGE_SNAPSHOT_PARTS_MAX;
+        plan.part_bytes = later.log_uniform((64, 64 << 10)) as usize + plan.padding_bytes / LARGE_SNAPSHOT_PARTS_MAX;
         // If a restart loses the store, a rolling restart rarely finishes amid other faults.
         let is_volatile = plan.medium.durability != Durability::Durable;
         if is_volatile && plan.faults.contains(&Fault::RollingRestart) && media.chance(500_000) {
@@ -299,25 +299,26 @@ impl Plan {
     }
 
     fn draw_network(dice: &mut Dice) -> NetworkPlan {
-        let fast = dice.spread((20, 2_000));
-        let sometimes = |dice: &mut Dice, most: u64| if dice.chance(500_000) { dice.spread((1_000, most)) } else { 0 };
+        let fast = dice.log_uniform((20, 2_000));
+        let sometimes =
+            |dice: &mut Dice, most: u64| if dice.chance(500_000) { dice.log_uniform((1_000, most)) } else { 0 };
         NetworkPlan {
-            delay_us: (fast, fast * dice.spread((1, 16)) + 1),
+            delay_us: (fast, fast * dice.log_uniform((1, 16)) + 1),
             loss: sometimes(dice, 200_000),
             duplicate: sometimes(dice, 200_000),
             late: sometimes(dice, 50_000),
-            late_us: (10_000, dice.spread((20_000, 5_000_000))),
+            late_us: (10_000, dice.log_uniform((20_000, 5_000_000))),
             unreachable: *dice.pick(&[0, 500_000, MILLION]),
         }
     }
 
     fn draw_store(dice: &mut Dice) -> StorePlan {
-        let fast = dice.spread((2, 2_000));
-        let seldom = |dice: &mut Dice| if dice.chance(300_000) { dice.spread((30, 3_000)) } else { 0 };
+        let fast = dice.log_uniform((2, 2_000));
+        let seldom = |dice: &mut Dice| if dice.chance(300_000) { dice.log_uniform((30, 3_000)) } else { 0 };
         StorePlan {
-            flush_us: (fast, fast * dice.spread((1, 32)) + 1),
-            slow_flush_us: (1_000, dice.spread((20_000, 4_000_000))),
-            report_us: (0, dice.spread((1, 3_000))),
+            flush_us: (fast, fast * dice.log_uniform((1, 32)) + 1),
+            slow_flush_us: (1_000, dice.log_uniform((20_000, 4_000_000))),
+            report_us: (0, dice.log_uniform((1, 3_000))),
             crash_at_flush: {
                 // This number is unused, but drawing it preserves the meaning of old seeds.
                 dice.number();

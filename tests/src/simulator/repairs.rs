@@ -44,10 +44,10 @@ impl World {
             }
         };
         self.trace.note(self.now, [13, index as u64, run], || {
-            format!("member {} starts, and asks for ops {}", index + 1, repair.ops())
+            format!("member {} starts, and asks for ops {}", index + 1, repair.lost_ops())
         });
         member.repairing = Some(Repairing { repair, run, wait });
-        self.schedule(0, Event::Mend(index, run));
+        self.schedule(0, Event::RepairTimer(index, run));
     }
 
     /// Handles the timer of a process that is repairing its log.
@@ -56,14 +56,14 @@ impl World {
         let Some(Repairing { repair, .. }) = repairing else { return Ok(()) };
         let mut out = Output::default();
         repair.on_tick(self.now, &mut out);
-        self.schedule(self.plan.timing.tick, Event::Mend(index, run));
+        self.schedule(self.plan.timing.tick, Event::RepairTimer(index, run));
         let answer = self.ask_mirror(index);
         if let Some(Repairing { wait: Some(wait), .. }) = &mut self.members[index].repairing {
             match answer {
                 MirrorAnswer::Has(view, snapshot, entries) => {
                     return self.restore_memory(index, &view, snapshot, entries);
                 }
-                MirrorAnswer::Refuses => wait.on_refusal(),
+                MirrorAnswer::Rejects => wait.on_refusal(),
                 MirrorAnswer::Silent => wait.on_silence(self.now),
             }
         }
@@ -80,8 +80,8 @@ impl World {
         let Some(Repairing { repair, .. }) = &mut self.members[index].repairing else { return Ok(false) };
         let mut out = Output::default();
         repair.on_message(self.now, from, message.clone(), &mut out);
-        let could_recover = self.members[index].pair.is_some() && self.has_majority_of_logs(None);
-        let lost_at = |member: &Member| member.pair.as_ref()?.lost_at;
+        let could_recover = self.members[index].ring_state.is_some() && self.has_majority_of_logs(None);
+        let lost_at = |member: &Member| member.ring_state.as_ref()?.lost_at;
         let has_later_crash = self.members.iter().any(|other| lost_at(other) > lost_at(&self.members[index]));
         self.carry_out_repair(index, out)?;
         if could_recover
@@ -109,7 +109,7 @@ impl World {
         match verdict {
             None => Ok(()),
             Some(Verdict::Whole(entries)) => {
-                let interrupt = if self.unsafe_now { self.plan.medium.interrupt } else { 0 };
+                let interrupt = if self.faults_enabled { self.plan.medium.interrupt } else { 0 };
                 match store.repair(&entries, interrupt, &mut self.media_dice) {
                     Ok(true) => self.end_repair(index),
                     Ok(false) => {
@@ -141,7 +141,7 @@ impl World {
         let end = found.entries.last().map(|entry| entry.viewstamp);
         let opening_lost_end = end.is_some() && end == store.end_before_silent_loss();
         match store.take_repaired(found) {
-            Ok(reopened) => self.reopened(index, reopened)?,
+            Ok(reopened) => self.on_reopened(index, reopened)?,
             // A repair fills holes, but cannot recover a log tail that was mistaken for a torn write when the store was
             // opened.
             Err(Unusable::TakenForTorn) if opening_lost_end => return Err(Violation::unproven_tail(index)),
@@ -160,11 +160,11 @@ impl World {
         let holder = store.identity.incarnation;
         let wrong =
             |line: String| Violation::new("an empty store takes a view", format!("member {}: {line}", index + 1));
-        store.ask(rsm::Record::Control(Control::inherited(view))).map_err(wrong)?;
+        store.request(rsm::Record::Control(Control::inherited(view))).map_err(wrong)?;
         let flushed = store.flush(store.last_token()).map_err(|error| wrong(error.to_string()))?;
         store.end(End::Clean, 0, &mut self.media_dice);
         self.recover(index)?;
-        flushed.records.iter().try_for_each(|record| self.invariants.durable(holder, record))
+        flushed.records.iter().try_for_each(|record| self.invariants.on_durable(holder, record))
     }
 
     /// A process dies while repairing its log. Its changes to the store are all or nothing.
@@ -178,7 +178,7 @@ impl World {
             member.store.lose_power(&mut self.media_dice);
         }
         match member.store.reopen(self.plan.medium.interrupt, &mut self.media_dice) {
-            Ok(reopened) => self.reopened(index, reopened),
+            Ok(reopened) => self.on_reopened(index, reopened),
             Err(Unusable::Damaged(_)) => Ok(()),
             Err(unusable) => {
                 let detail = format!("member {}: {unusable:?}", index + 1);

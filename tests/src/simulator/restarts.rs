@@ -32,7 +32,7 @@ impl World {
             return self.die_during_repair(index, end);
         }
         let waiting = match &self.members[index].process {
-            Some(_) => self.members[index].store.waiting(),
+            Some(_) => self.members[index].store.pending_count(),
             None => return Ok(()),
         };
         let end = match self.plan.medium.durability {
@@ -56,7 +56,7 @@ impl World {
             self.members[index].process.as_ref().is_some_and(|process| process.replica.machine().is_in_snapshot());
         self.members[index].process = None;
         let member = &mut self.members[index];
-        let before = member.store.asked.control.clone();
+        let before = member.store.expected.control.clone();
         let in_part = member.store.end(end, begun, &mut self.media_dice);
         let counters = &mut self.invariants.counters;
         counters.hit("crashes");
@@ -106,9 +106,9 @@ impl World {
         let name = member.store.identity.member;
         let is_rotten = member.store.may_have_bit_rot();
         match member.store.reopen(self.plan.medium.interrupt, &mut self.media_dice) {
-            Ok(reopened) => self.reopened(index, reopened),
+            Ok(reopened) => self.on_reopened(index, reopened),
             Err(unusable) if is_rotten => self.open_damaged(index, unusable),
-            Err(Unusable::Refused(line) | Unusable::Damaged(line)) => {
+            Err(Unusable::OpenFailed(line) | Unusable::Damaged(line)) => {
                 let detail = format!("member {name}, whose medium is sound: {line}");
                 Err(Violation::new("a crash is not reported as damage", detail))
             }
@@ -122,7 +122,7 @@ impl World {
         }
     }
 
-    pub(crate) fn reopened(&mut self, index: usize, reopened: Reopened) -> Check {
+    pub(crate) fn on_reopened(&mut self, index: usize, reopened: Reopened) -> Check {
         let Reopened { records, lost, released, outcome, fell_back, reading, interruptions } = reopened;
         let counters = &mut self.invariants.counters;
         counters.add("entries lost in a crash", lost as u64);
@@ -145,11 +145,11 @@ impl World {
         self.trace.note(self.now, [6, index as u64, lost as u64 ^ last.op << 20], || {
             format!("member {} is down; its log ends at {last}, {lost} records are lost; {outcome:?}", index + 1)
         });
-        released.iter().try_for_each(|entry| self.invariants.ledger.see(entry))?;
+        released.iter().try_for_each(|entry| self.invariants.ledger.note_entry(entry))?;
         if fell_back && let Some(image) = &self.members[index].store.durable.snapshot {
             self.invariants.check_snapshot_in_history(image.viewstamp, &image.joined())?;
         }
-        records.iter().try_for_each(|record| self.invariants.durable(holder, record))
+        records.iter().try_for_each(|record| self.invariants.on_durable(holder, record))
     }
 
     /// Crashes the process, and restarts it some time later.
@@ -188,9 +188,9 @@ impl World {
         if !wanted && self.members[index].store.durable.view() == 0 {
             return;
         }
-        if !self.members[index].starts && self.members[index].process.is_none() {
-            self.members[index].starts = true;
-            let wait = self.dice.spread(self.plan.down_us);
+        if !self.members[index].is_start_scheduled && self.members[index].process.is_none() {
+            self.members[index].is_start_scheduled = true;
+            let wait = self.dice.log_uniform(self.plan.down_us);
             self.schedule(wait, Event::Start(index));
         }
     }
@@ -242,7 +242,7 @@ impl World {
         member.repairing = None;
         member.store = Store::format(identity, &self.plan.medium, self.mutation);
         member.lost_at = self.now;
-        member.pair = member.pair.is_some().then(|| RingState::new(&mut self.media_dice));
+        member.ring_state = member.ring_state.is_some().then(|| RingState::new(&mut self.media_dice));
     }
 
     /// Terminates a process with an empty store, so nothing is lost.
@@ -272,7 +272,7 @@ impl World {
         match self.members[index].store.reopen(0, &mut self.media_dice) {
             Ok(reopened) => {
                 self.invariants.counters.hit("damage that cost nothing");
-                self.reopened(index, reopened)
+                self.on_reopened(index, reopened)
             }
             Err(unusable) => self.open_damaged(index, unusable),
         }
@@ -286,7 +286,7 @@ impl World {
                 self.trace.note(self.now, [14, index as u64, 0], || format!("member {} lost ops {ops}", index + 1));
                 Ok(())
             }
-            Unusable::Refused(line) => {
+            Unusable::OpenFailed(line) => {
                 self.invariants.counters.hit("damage refused");
                 self.trace.note(self.now, [11, index as u64, 0], || format!("member {}: {line}", index + 1));
                 self.replace_with_empty_store(index);
@@ -302,7 +302,7 @@ impl World {
 
     /// Restarts the next member in a rolling restart once the previous one is back.
     pub(crate) fn on_roll(&mut self, next: usize) -> Check {
-        if !self.unsafe_now || next == self.members.len() {
+        if !self.faults_enabled || next == self.members.len() {
             return Ok(());
         }
         let volatile = self.plan.medium.durability != Durability::Durable;

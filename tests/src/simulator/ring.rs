@@ -24,7 +24,7 @@ use super::world::World;
 pub(crate) struct RingState {
     memory: MemoryId,
     /// The mirror's memory, as recorded on stable storage.
-    guard: Option<Mirror>,
+    recorded_mirror: Option<Mirror>,
     /// Whether the member's own memory is lost and has not been restored yet.
     is_lost: bool,
     /// When that memory was last lost.
@@ -34,7 +34,7 @@ pub(crate) struct RingState {
 impl RingState {
     /// For a newly formatted memory.
     pub(crate) fn new(dice: &mut Dice) -> Self {
-        RingState { memory: MemoryId(dice.number()), guard: None, is_lost: false, lost_at: None }
+        RingState { memory: MemoryId(dice.number()), recorded_mirror: None, is_lost: false, lost_at: None }
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -43,7 +43,7 @@ impl RingState {
 
     /// Starts the member's role in the ring for a new process.
     pub(crate) fn begin(&self, replica: &mut Core, timing: Timing, now: Micros) -> RingMember {
-        let ring = RingMember::new(replica.identity(), self.memory, self.guard, replica.stored(), timing);
+        let ring = RingMember::new(replica.identity(), self.memory, self.recorded_mirror, replica.stored(), timing);
         replica.step(now, Input::Mirrored { upto: ring.first_bound() }, &mut Output::default());
         ring
     }
@@ -84,14 +84,14 @@ impl Process {
         }
         ring.on_stored(now, self.replica.stored(), &mut ring_output);
         self.carry_out_ring(now, ring_output, pair, out);
-        self.replica.settle(now, out);
+        self.replica.process_pending(now, out);
     }
 
     /// Carries out the record, the messages and the bound, in this order.
     fn carry_out_ring(&mut self, now: Micros, ring_output: RingOutput, pair: &mut RingState, out: &mut Output) {
-        let RingOutput { guard, bound, send } = ring_output;
+        let RingOutput { mirror: guard, bound, send } = ring_output;
         if let Some(guard) = guard {
-            pair.guard = guard;
+            pair.recorded_mirror = guard;
         }
         let words = send.into_iter().map(|(to, word)| Send { to, after: 0, message: Message::Ring(word) });
         out.send.extend(words);
@@ -112,12 +112,12 @@ impl World {
     pub(crate) fn has_majority_of_logs(&self, victim: Option<usize>) -> bool {
         let Some(view) = self.invariants.last_view() else { return false };
         let has = |index: usize, memory: Option<MemoryId>| {
-            let pair = self.members.get(index).and_then(|member| member.pair.as_ref());
+            let pair = self.members.get(index).and_then(|member| member.ring_state.as_ref());
             Some(index) != victim
                 && pair.is_some_and(|pair| !pair.is_lost() && memory.is_none_or(|id| id == pair.memory))
         };
         let has_guard = |index: usize| {
-            let guard = self.members[index].pair.as_ref().and_then(|pair| pair.guard);
+            let guard = self.members[index].ring_state.as_ref().and_then(|pair| pair.recorded_mirror);
             guard.is_some_and(|guard| has(guard.member.0 as usize - 1, Some(guard.memory)))
         };
         let is_counted = |index: &usize| {
@@ -133,12 +133,12 @@ impl World {
     pub(crate) fn crash_host(&mut self, index: usize) -> Check {
         self.invariants.counters.hit("crashes");
         self.invariants.counters.hit("memories lost");
-        let begun = self.media_dice.index(self.members[index].store.waiting() + 1);
+        let begun = self.media_dice.index(self.members[index].store.pending_count() + 1);
         let member = &mut self.members[index];
         member.process = None;
         let control = member.store.control_after(begun);
         let memory = MemoryId(self.media_dice.number());
-        if let Some(pair) = &mut member.pair {
+        if let Some(pair) = &mut member.ring_state {
             pair.memory = memory;
             pair.is_lost = true;
             pair.lost_at = Some(self.now);
@@ -158,7 +158,7 @@ impl World {
     ) -> Check {
         let member = &mut self.members[index];
         member.repairing = None;
-        if let Some(pair) = &mut member.pair {
+        if let Some(pair) = &mut member.ring_state {
             pair.is_lost = false;
         }
         let control = member.store.durable.control.clone().at_view(Some(view));
@@ -169,23 +169,25 @@ impl World {
 
     /// The durable log of the member's mirror, if the mirror still has the memory identified in the member's record.
     pub(crate) fn mirror_log(&self, index: usize) -> Option<&Image> {
-        let guard = self.members[index].pair.as_ref()?.guard?;
+        let guard = self.members[index].ring_state.as_ref()?.recorded_mirror?;
         let member = self.members.get(guard.member.0 as usize - 1)?;
-        let is_there = member.pair.as_ref().is_some_and(|pair| !pair.is_lost() && pair.memory == guard.memory);
+        let is_there = member.ring_state.as_ref().is_some_and(|pair| !pair.is_lost() && pair.memory == guard.memory);
         is_there.then_some(&member.store.durable)
     }
 
     /// The answer that the member would get from its mirror right now. A missing mirror counts as a refusal.
     pub(crate) fn ask_mirror(&self, index: usize) -> MirrorAnswer {
         let own = &self.members[index];
-        let Some(guard) = own.pair.as_ref().and_then(|pair| pair.guard) else { return MirrorAnswer::Refuses };
+        let Some(guard) = own.ring_state.as_ref().and_then(|pair| pair.recorded_mirror) else {
+            return MirrorAnswer::Rejects;
+        };
         let other = guard.member.0 as usize - 1;
         let member = &self.members[other];
         if !self.network.connects(index, other) {
             return MirrorAnswer::Silent;
         }
         if member.repairing.is_some() {
-            return MirrorAnswer::Refuses;
+            return MirrorAnswer::Rejects;
         }
         // A mirror only answers between steps, when all its records are durable.
         let Some(process) = &member.process else { return MirrorAnswer::Silent };
@@ -202,7 +204,7 @@ impl World {
                 let (snapshot, entries) = process.replica.parts();
                 MirrorAnswer::Has(view, snapshot, entries)
             }
-            _ => MirrorAnswer::Refuses,
+            _ => MirrorAnswer::Rejects,
         }
     }
 
@@ -225,7 +227,7 @@ impl World {
         let records = std::iter::once(first).chain(entries.into_iter().map(Record::Append));
         let wrong =
             |line: String| Violation::new("the copy of a mirror is complete", format!("member {}: {line}", index + 1));
-        records.into_iter().try_for_each(|record| store.ask(record).map(drop)).map_err(wrong)?;
+        records.into_iter().try_for_each(|record| store.request(record).map(drop)).map_err(wrong)?;
         let stored = store.flush(store.last_token()).map_err(|error| wrong(error.to_string()))?.records;
         store.end(End::Clean, 0, &mut self.media_dice);
         self.trace.note(self.now, [12, index as u64, store.durable.last().op], || {
@@ -233,7 +235,7 @@ impl World {
         });
         self.members[index].store = store;
         self.recover(index)?;
-        stored.iter().try_for_each(|record| self.invariants.durable(identity.incarnation, record))
+        stored.iter().try_for_each(|record| self.invariants.on_durable(identity.incarnation, record))
     }
 }
 
@@ -241,7 +243,7 @@ impl World {
 pub(crate) enum MirrorAnswer {
     Has(View, Option<Arc<SnapshotImage>>, Vec<Arc<Entry>>),
     /// The mirror has lost the requested memory, or its view does not list the member.
-    Refuses,
+    Rejects,
     /// No answer.
     Silent,
 }

@@ -32,7 +32,7 @@ impl Scenario {
     pub(crate) fn plan(self, dice: &mut Dice, seed: u64) -> Plan {
         let mut plan = Plan::with_hung_primary(dice, seed, CLIENTS, false);
         plan.faults = Vec::new();
-        plan.unsafe_us = 0;
+        plan.fault_phase_us = 0;
         if self == Scenario::LateMirror {
             plan.medium.durability = Durability::Ring;
             plan.medium.unit_bytes = 8;
@@ -54,8 +54,8 @@ impl World {
 
     /// Both backups in a three-member cluster lose their process or their host, and start without the primary.
     fn restart_backups(&mut self, scenario: Scenario) -> Check {
-        self.pass(STEP_US)?;
-        let primary = self.serving().ok_or_else(|| Violation::new("a quiet cluster serves", self.describe()))?;
+        self.run_for(STEP_US)?;
+        let primary = self.active_primary().ok_or_else(|| Violation::new("a quiet cluster serves", self.describe()))?;
         let backups = [(primary + 1) % 3, (primary + 2) % 3];
         if scenario == Scenario::LateMirror {
             // The first backup is the mirror of the second, so `end` permits both losses only in this order.
@@ -65,7 +65,7 @@ impl World {
             let [damaged, lagging] = backups;
             for index in [lagging, primary] {
                 self.end(index, End::Process)?;
-                self.pass(STEP_US)?;
+                self.run_for(STEP_US)?;
             }
             let store = &mut self.members[damaged].store;
             store.rot(damage::damage_last_frame_and_proofs);
@@ -77,10 +77,10 @@ impl World {
         for index in backups {
             self.schedule(0, Event::Start(index));
         }
-        self.pass(DOWNTIME_US)
+        self.run_for(DOWNTIME_US)
     }
 
-    pub(crate) fn pass(&mut self, time_us: u64) -> Check {
+    pub(crate) fn run_for(&mut self, time_us: u64) -> Check {
         self.run_until(self.now + time_us, |_| false).map(drop)
     }
 }

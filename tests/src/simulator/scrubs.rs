@@ -31,7 +31,7 @@ impl World {
     }
 
     fn schedule_scrub(&mut self, index: usize, run: Run) {
-        let wait = self.media_dice.spread(ROUND_US);
+        let wait = self.media_dice.log_uniform(ROUND_US);
         self.schedule(wait, Event::Scrub(index, run));
     }
 

@@ -9,7 +9,7 @@ use super::member::Member;
 use super::mutation::Bug;
 use super::plan::Workload;
 use super::store::Flushed;
-use super::trace::{brief, brief_record};
+use super::trace::{brief_message, brief_record};
 use super::world::{Event, World};
 
 /// Maximum number of inputs in one group of steps.
@@ -21,19 +21,19 @@ impl World {
     /// Feeds the core its pending inputs, and carries out its output.
     pub(crate) fn on_wake(&mut self, index: usize, run: Run) -> Check {
         let group = GROUP_MAX_INPUTS;
-        let Member { process, pair, store, .. } = &mut self.members[index];
+        let Member { process, ring_state: pair, store, .. } = &mut self.members[index];
         let Some(process) = process.as_mut().filter(|process| process.run == run) else { return Ok(()) };
         let pause = process.paused_until.saturating_sub(self.now);
         if pause > 0 {
             self.schedule(pause, Event::Wake(index, run));
             return Ok(());
         }
-        process.wakes = false;
+        process.is_wake_scheduled = false;
         let inputs: Vec<Input> = process.inbox.drain(..process.inbox.len().min(group)).collect();
         if !process.inbox.is_empty() {
-            process.wakes = true;
+            process.is_wake_scheduled = true;
         }
-        let more = process.wakes;
+        let more = process.is_wake_scheduled;
         let count = inputs.len();
         let has_repair_request =
             inputs.iter().any(|input| matches!(input, Input::Message { message: Message::FetchLost { .. }, .. }));
@@ -45,7 +45,7 @@ impl World {
             });
             process.take_in(clock, input, pair, &mut out);
         }
-        process.replica.settle(clock, &mut out);
+        process.replica.process_pending(clock, &mut out);
         if out.persist.is_empty() && store.is_durable(store.last_token()) {
             process.step_ring(clock, pair, &mut out);
         }
@@ -80,7 +80,13 @@ impl World {
             let records =
                 out.persist.iter().map(|record| format!("\n        {} persist {}", index + 1, brief_record(record)));
             let sends = out.send.iter().map(|send| {
-                format!("\n        {} -> {} (after {}) {}", index + 1, send.to, send.after, brief(&send.message))
+                format!(
+                    "\n        {} -> {} (after {}) {}",
+                    index + 1,
+                    send.to,
+                    send.after,
+                    brief_message(&send.message)
+                )
             });
             let answers = out.answers.iter().map(|(tag, answer)| {
                 format!("\n        {} answers {tag}: {}", index + 1, if answer.is_ok() { "ok" } else { "refused" })
@@ -101,24 +107,24 @@ impl World {
                 format!("member {}: {line}", identity.member),
             ));
         }
-        self.invariants.bounded(inputs, out)?;
+        self.invariants.check_output_bounds(inputs, out)?;
         let Some(process) = &mut member.process else { return Ok(()) };
-        let before = member.store.asked.control.config.as_ref().map(|config| &config.last);
+        let before = member.store.expected.control.config.as_ref().map(|config| &config.last);
         let before = before.filter(|view| view.lists(identity.member, identity.incarnation));
-        self.invariants.committed(identity, process.run, before, process.replica.commit())?;
+        self.invariants.check_commit(identity, process.run, before, process.replica.commit())?;
         let entered_before = before.map_or(0, |view| view.number);
         let (fresh, disorder) = process.replica.machine_mut().take_executed();
         self.invariants.check_execution_order(identity, disorder)?;
-        fresh.into_iter().try_for_each(|executed| self.invariants.executed(identity, executed))?;
+        fresh.into_iter().try_for_each(|executed| self.invariants.check_executed(identity, executed))?;
         self.invariants.check_multipart_snapshot(identity, process.replica.machine_mut().take_multipart_results())?;
         // A member sends nothing in a view that does not list it. However, the same output may still contain messages
         // from views that it entered and left within this group of inputs.
         let mut entered = entered_before;
         for record in out.persist.drain(..) {
-            self.invariants.record(&member.store.asked, &record)?;
+            self.invariants.check_record(&member.store.expected, &record)?;
             let wrong = |line| Violation::new("a record fits the store", format!("member {}: {line}", identity.member));
-            member.store.ask(record).map_err(wrong)?;
-            entered = member.entered().map_or(entered, |view| view.number);
+            member.store.request(record).map_err(wrong)?;
+            entered = member.entered_view().map_or(entered, |view| view.number);
         }
         for send in &out.send {
             self.invariants.check_message_view(identity, (entered_before, entered), &send.message)?;
@@ -138,8 +144,8 @@ impl World {
         let run = process.run;
         let executed = process.replica.status().executed_op;
         let member = &self.members[index];
-        let asked = &member.store.asked;
-        self.invariants.serves(member.store.identity, run, member.entered(), asked, executed)
+        let asked = &member.store.expected;
+        self.invariants.check_new_primary(member.store.identity, run, member.entered_view(), asked, executed)
     }
 
     /// Compares the core's view of its store with what it asked the store to hold.
@@ -162,13 +168,13 @@ impl World {
         let status = process.replica.status();
         if self.plan.kind_of(index) == rsm::Kind::Replica {
             let executed = super::machine::Executed { op: status.executed_op, hash: status.state_hash };
-            self.invariants.executed(identity, executed)?;
+            self.invariants.check_executed(identity, executed)?;
         }
         self.compare(index)
     }
 
     fn carry_out(&mut self, index: usize, out: Output) -> Check {
-        let dies = self.unsafe_now && self.dice.chance(self.plan.store.crash_in_output);
+        let dies = self.faults_enabled && self.dice.chance(self.plan.store.crash_in_output);
         let cut = if dies { self.dice.index(out.send.len() + 1) } else { usize::MAX };
         for send in out.send.into_iter().take(cut) {
             let member = &mut self.members[index];
@@ -177,7 +183,8 @@ impl World {
             } else if let Some(process) = &mut member.process {
                 let last = member.store.last_token();
                 if send.after > last {
-                    let detail = format!("{} after record {}, the last is {last}", brief(&send.message), send.after);
+                    let detail =
+                        format!("{} after record {}, the last is {last}", brief_message(&send.message), send.after);
                     return Err(Violation::new("a message waits for an existing record", detail));
                 }
                 process.held.push(send);
@@ -201,7 +208,7 @@ impl World {
                 self.on_command_answered(index, tag, answer)?;
                 continue;
             }
-            let Some((client, operation)) = self.asking.attempts.close(tag) else {
+            let Some((client, operation)) = self.clients.attempts.close(tag) else {
                 return Err(Violation::new("a command is answered once", format!("tag {tag} by member {}", index + 1)));
             };
             match &answer {
@@ -228,7 +235,7 @@ impl World {
         assert!(member.store.is_durable(send.after), "no message leaves before its record is durable");
         let to = (send.to.0 as usize).wrapping_sub(1);
         if to >= self.members.len() || to == index {
-            let detail = format!("member {} sends {} to {}", index + 1, brief(&send.message), send.to);
+            let detail = format!("member {} sends {} to {}", index + 1, brief_message(&send.message), send.to);
             return Err(Violation::new("messages go to other members", detail));
         }
         self.invariants.check_sent_message(identity, &send.message)?;
@@ -272,7 +279,7 @@ impl World {
             return Ok(());
         }
         process.flushing = false;
-        if self.unsafe_now && self.media_dice.chance(self.plan.medium.crash_in_flush) {
+        if self.faults_enabled && self.media_dice.chance(self.plan.medium.crash_in_flush) {
             self.crash_and_restart(index)?;
             if !self.is_running(index, run) {
                 self.invariants.counters.hit("crashes in the midst of a flush");
@@ -282,12 +289,12 @@ impl World {
         let member = &mut self.members[index];
         self.trace.note(self.now, [4, index as u64, token], || format!("  {} durable to {token}", index + 1));
         let holder = member.store.identity.incarnation;
-        let Flushed { records, no_room } = match member.store.flush(token) {
+        let Flushed { records, abandoned_snapshots: no_room } = match member.store.flush(token) {
             Ok(flushed) => flushed,
             Err(error) => return self.medium_failed(index, &error),
         };
-        records.iter().try_for_each(|record| self.invariants.durable(holder, record))?;
-        if self.unsafe_now && self.dice.chance(self.plan.store.crash_at_flush) {
+        records.iter().try_for_each(|record| self.invariants.on_durable(holder, record))?;
+        if self.faults_enabled && self.dice.chance(self.plan.store.crash_at_flush) {
             self.crash_and_restart(index)?;
             if !self.is_running(index, run) {
                 self.invariants.counters.hit("crashes between flush and send");
@@ -296,12 +303,12 @@ impl World {
         }
         let member = &mut self.members[index];
         let Some(process) = &mut member.process else { return Ok(()) };
-        process.no_room.extend(&no_room);
+        process.abandoned_snapshots.extend(&no_room);
         let free = process.release(|after| member.store.is_durable(after));
         free.into_iter().try_for_each(|send| self.transmit(index, send))?;
         let delay = self.dice.between(self.plan.store.report_us);
         self.invariants.counters.add("snapshots without room", no_room.len() as u64);
-        self.schedule(delay, Event::Input(index, run, Input::Durable { token }));
+        self.schedule(delay, Event::Input(index, run, Input::Durable { record_number: token }));
         self.flush(index);
         Ok(())
     }
@@ -312,7 +319,7 @@ fn input_code(input: &Input) -> u64 {
         Input::Tick => 0,
         Input::Message { from, message, .. } => from.member.0 << 32 | message_code(message),
         Input::Submit { tag, .. } => 1 << 40 | tag,
-        Input::Durable { token } => 2 << 40 | token,
+        Input::Durable { record_number: token } => 2 << 40 | token,
         Input::Unreachable { member, .. } => 3 << 40 | member.0,
         Input::HandOver { to } => 4 << 40 | to.map_or(0, |to| to.0),
         Input::Change { tag, .. } => 5 << 40 | tag,
@@ -330,7 +337,7 @@ fn message_code(message: &Message) -> u64 {
         Message::Ack { view, verified, .. } => 2 << 24 ^ view << 16 ^ verified.op,
         Message::Heartbeat { view, commit, .. } => 3 << 24 ^ view << 16 ^ commit.op,
         Message::Paxos(message) => {
-            4 << 24 ^ message.place().map_or(0, |(instance, _, ballot)| instance << 8 ^ ballot.round)
+            4 << 24 ^ message.instance_and_ballot().map_or(0, |(instance, _, ballot)| instance << 8 ^ ballot.round)
         }
         Message::Report { view, last, .. } => 5 << 24 ^ view << 16 ^ last.op,
         Message::PreVote { view } => 6 << 24 ^ view,
@@ -343,10 +350,10 @@ fn describe_input(input: &Input) -> String {
     match input {
         Input::Tick => "tick".to_owned(),
         Input::Message { from, message, .. } => {
-            format!("{} ({}): {}", from.member, from.incarnation, brief(message))
+            format!("{} ({}): {}", from.member, from.incarnation, brief_message(message))
         }
         Input::Submit { tag, .. } => format!("submit {tag}"),
-        Input::Durable { token } => format!("durable {token}"),
+        Input::Durable { record_number: token } => format!("durable {token}"),
         Input::Unreachable { member, .. } => format!("unreachable {member}"),
         Input::HandOver { to } => format!("hand over to {to:?}"),
         Input::Change { tag, change } => format!("change {tag}: {change:?}"),

@@ -50,7 +50,7 @@ impl ShortPauses {
     /// Any three consecutive seeds cover all patterns.
     fn draw(seed: u64) -> ShortPauses {
         let patterns = [Pattern::AllTogether, Pattern::OnlyPrimary, Pattern::EachIndependently];
-        let longest_us = Dice::new(seed.rotate_left(13)).spread(LONGEST_US);
+        let longest_us = Dice::new(seed.rotate_left(13)).log_uniform(LONGEST_US);
         ShortPauses { pattern: patterns[seed as usize % patterns.len()], longest_us }
     }
 
@@ -105,7 +105,7 @@ impl World {
 
     /// Pauses the victims, and schedules their next pause.
     pub(crate) fn on_short_pause(&mut self, victims: Victims) {
-        if !self.unsafe_now {
+        if !self.faults_enabled {
             return;
         }
         let pauses = self.plan.short_pauses.expect("only a plan with pauses schedules them");
@@ -115,7 +115,7 @@ impl World {
 
         let indexes = match victims {
             Victims::All => (0..self.members.len()).collect(),
-            Victims::Primary => Vec::from_iter(self.serving()),
+            Victims::Primary => Vec::from_iter(self.active_primary()),
             Victims::Member(index) => vec![index],
         };
         for index in indexes {
@@ -132,9 +132,9 @@ impl World {
     /// Runs the scenario, and checks that the views settle and that all holders keep their locks.
     pub(crate) fn endure_short_pauses(&mut self) -> Check {
         let pauses = self.plan.short_pauses.expect("the plan of the scenario has pauses");
-        self.pass(LEARNING_PERIODS * pauses.period_us())?;
+        self.run_for(LEARNING_PERIODS * pauses.period_us())?;
         let early_views = self.invariants.counters.get("view changes");
-        self.pass(SETTLED_US)?;
+        self.run_for(SETTLED_US)?;
 
         let counters = &mut self.invariants.counters;
         let late_views = counters.get("view changes") - early_views;

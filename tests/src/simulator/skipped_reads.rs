@@ -18,7 +18,7 @@ impl World {
     pub(crate) fn begin_skipped_read(&mut self, index: usize, run: Run, is_for_repair: bool) {
         let Some(skipped) = self.members[index].store.take_skipped() else { return };
         self.invariants.counters.add("skipped entries read for a repair", u64::from(is_for_repair));
-        let delay = self.media_dice.spread(DELAY_US);
+        let delay = self.media_dice.log_uniform(DELAY_US);
         self.schedule(delay, Event::ReadSkipped(index, run, Box::new(skipped)));
     }
 
@@ -29,9 +29,9 @@ impl World {
         let entries = read_skipped(skipped, &self.members[index].store.disk().media().store);
         self.invariants.counters.hit("skipped entries read");
         for entry in &entries {
-            self.invariants.ledger.see(&entry.clone().into())?;
+            self.invariants.ledger.note_entry(&entry.clone().into())?;
         }
-        let delay = self.media_dice.spread(DELAY_US);
+        let delay = self.media_dice.log_uniform(DELAY_US);
         self.schedule(delay, Event::Input(index, run, Input::SkippedRead { entries }));
         Ok(())
     }

@@ -56,10 +56,10 @@ impl Plan {
         };
         let slowness =
             Slowness { flush_us: range(has_slow_disks, FLUSH_US), delay_us: range(has_slow_links, DELAY_US) };
-        self.unsafe_us += UNSAFE_STEPS * slowness.step_us();
+        self.fault_phase_us += UNSAFE_STEPS * slowness.step_us();
         self.fault_every_us.1 += slowness.step_us();
         // Each part of a snapshot needs a flush.
-        self.ballast_bytes = 0;
+        self.padding_bytes = 0;
         self.part_bytes = 64 << 10;
         self.slowness = Some(slowness);
     }
@@ -89,7 +89,7 @@ impl World {
         if let Some(view) = self.kill_primary()? {
             self.invariants.counters.hit("failovers of slow clusters");
             self.expect_within(slowness.time_for(FAIL_OVER_STEPS), "a slow cluster replaces its primary", |world| {
-                world.serving().is_some() && world.invariants.last_view().is_some_and(|last| last.number > view)
+                world.active_primary().is_some() && world.invariants.last_view().is_some_and(|last| last.number > view)
             })?;
             self.expect_commits(slowness)?;
         }
@@ -107,7 +107,7 @@ impl World {
     /// Terminates the primary's process if the cluster tolerates that, and returns its view number.
     fn kill_primary(&mut self) -> Result<Option<u64>, Violation> {
         let view = self.invariants.last_view().filter(|view| view.tolerated_failures() > 0).map(|view| view.number);
-        let (Some(view), Some(primary)) = (view, self.serving()) else { return Ok(None) };
+        let (Some(view), Some(primary)) = (view, self.active_primary()) else { return Ok(None) };
         if !self.is_healthy() || self.is_changing() {
             return Ok(None);
         }

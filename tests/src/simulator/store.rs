@@ -79,14 +79,14 @@ pub(crate) enum Reading {
 pub(crate) struct Flushed {
     pub(crate) records: Vec<Record>,
     /// Snapshots that were abandoned because the disk was full.
-    pub(crate) no_room: Vec<Viewstamp>,
+    pub(crate) abandoned_snapshots: Vec<Viewstamp>,
 }
 
 /// Why a store cannot be used.
 #[derive(Debug)]
 pub(crate) enum Unusable {
     /// Opening it failed with this message.
-    Refused(String),
+    OpenFailed(String),
     /// Its log lost these ops. Other members must provide them.
     Damaged(String),
     /// Damage to the last flush before a power loss was mistaken for a torn log tail. This can only happen if the flush
@@ -103,7 +103,7 @@ pub(crate) struct Store {
     /// The contents that no crash can remove.
     pub(crate) durable: Image,
     /// The contents that the core expects: `durable` plus all pending records.
-    pub(crate) asked: Image,
+    pub(crate) expected: Image,
     pub(crate) note: NoteFile,
     /// `durable` without the last flushes, which may not be covered by a flush proof yet.
     before_last_flushes: Image,
@@ -118,9 +118,9 @@ pub(crate) struct Store {
     /// The last record that the log writer reported as durable, which it may have done before a flush had finished.
     reported_token: RecordNumber,
     /// Records of snapshots that did not fit on the disk.
-    refused: Vec<RecordNumber>,
+    abandoned_records: Vec<RecordNumber>,
     /// The snapshot that did not fit on the disk, while more parts of it may arrive.
-    given_up: Option<Viewstamp>,
+    abandoned_snapshot: Option<Viewstamp>,
     disk: SimDisk,
     options: nvm_log::Options,
     /// The open store. `None` from when a process exits until the store is reopened.
@@ -160,7 +160,7 @@ impl Store {
             skip_covered: true,
             ..nvm_log::Options::default()
         };
-        let disk = SimDisk::forgetful(plan.unit_bytes);
+        let disk = SimDisk::without_history(plan.unit_bytes);
         disk.set_boot_id([1; 16]);
         disk.set_coalescing(plan.unit_bytes >= SECTOR_BYTES);
         let flushes_per_line = if plan.unit_bytes >= SECTOR_BYTES { 1 } else { MEMORY_LINE_FLUSHES };
@@ -171,7 +171,7 @@ impl Store {
         Store {
             identity,
             durable: Image::default(),
-            asked: Image::default(),
+            expected: Image::default(),
             note: NoteFile::default(),
             before_last_flushes: Image::default(),
             last_flushes: VecDeque::new(),
@@ -181,8 +181,8 @@ impl Store {
             last_token: 0,
             durable_token: 0,
             reported_token: 0,
-            refused: Vec::new(),
-            given_up: None,
+            abandoned_records: Vec::new(),
+            abandoned_snapshot: None,
             disk,
             options,
             writer: Some(RecordWriter::new(store)),
@@ -217,8 +217,8 @@ impl Store {
     ///
     /// # Errors
     /// See [`Image::apply`].
-    pub(crate) fn ask(&mut self, record: Record) -> Result<RecordNumber, String> {
-        self.asked.apply(&record)?;
+    pub(crate) fn request(&mut self, record: Record) -> Result<RecordNumber, String> {
+        self.expected.apply(&record)?;
         self.last_token += 1;
         self.pending.push_back((self.last_token, record));
         Ok(self.last_token)
@@ -243,7 +243,7 @@ impl Store {
     }
 
     /// Number of pending records.
-    pub(crate) fn waiting(&self) -> usize {
+    pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
@@ -272,12 +272,12 @@ impl Store {
             self.durable.apply(record).expect("it fitted when it was asked for");
         }
         if records.len() < count {
-            self.asked = self.durable.clone();
+            self.expected = self.durable.clone();
             for (_, record) in &self.pending {
-                self.asked.apply(record).expect("it fits without that snapshot, too");
+                self.expected.apply(record).expect("it fits without that snapshot, too");
             }
         }
-        Ok(Flushed { records, no_room })
+        Ok(Flushed { records, abandoned_snapshots: no_room })
     }
 
     /// Writes some of the pending records. Also returns the snapshots that did not fit on the disk.
@@ -285,7 +285,7 @@ impl Store {
         let records: Vec<Record> = self.pending.range(from..until).map(|(_, record)| record.clone()).collect();
         let mut no_room = Vec::new();
         let reported_token = &mut self.reported_token;
-        let refused = &mut self.refused;
+        let refused = &mut self.abandoned_records;
         let writer = self.writer.as_mut().expect("a process has its store open");
         let written = writer.carry_out(&records, |event| match event {
             WriterEvent::Durable(token) => *reported_token = token,
@@ -299,19 +299,19 @@ impl Store {
 
     /// Removes the records of snapshots that did not fit on the disk, starting from the rejected part.
     fn without_abandoned_snapshots(&mut self, records: Vec<(RecordNumber, Record)>) -> Vec<Record> {
-        let refused = std::mem::take(&mut self.refused);
+        let refused = std::mem::take(&mut self.abandoned_records);
         let counts = |(token, record): &(RecordNumber, Record)| {
             let is_refused = refused.contains(token);
             match record {
                 Record::SnapshotPart { viewstamp, offset, .. } => {
-                    let before = if *offset > 0 { self.given_up } else { None };
-                    self.given_up = if is_refused { Some(*viewstamp) } else { before };
-                    self.is_in_snapshot = self.given_up.is_none();
+                    let before = if *offset > 0 { self.abandoned_snapshot } else { None };
+                    self.abandoned_snapshot = if is_refused { Some(*viewstamp) } else { before };
+                    self.is_in_snapshot = self.abandoned_snapshot.is_none();
                     self.is_part_rotten &= self.is_in_snapshot && *offset > 0;
                     true
                 }
                 Record::Snapshot { image, .. } => {
-                    let was_given_up = self.given_up.take() == Some(image.viewstamp);
+                    let was_given_up = self.abandoned_snapshot.take() == Some(image.viewstamp);
                     self.is_in_snapshot = false;
                     self.is_part_rotten = false;
                     !was_given_up && !is_refused
@@ -425,7 +425,7 @@ impl Store {
     pub(crate) fn end_before_silent_loss(&self) -> Option<Viewstamp> {
         let damaged = self.damaged()?;
         let end = damaged.recovered.entries.last()?.viewstamp;
-        (damaged.last_lost < end.op && end != self.durable.last()).then_some(end)
+        (damaged.last_lost_op < end.op && end != self.durable.last()).then_some(end)
     }
 
     /// Damages the medium while the process is running.
@@ -475,7 +475,7 @@ impl Store {
             }
         }
         let opened = nvm_log::Store::open_on(self.disk.media(), &self.options);
-        let (store, mut recovery) = opened.map_err(|error| Unusable::Refused(error.to_string()))?;
+        let (store, mut recovery) = opened.map_err(|error| Unusable::OpenFailed(error.to_string()))?;
         let outcome = recovery.outcome.clone();
         if self.mutation.is(Bug::AcceptsDamage) {
             recovery.outcome = Outcome::Clean;
@@ -487,13 +487,13 @@ impl Store {
         let found = match contents(recovery, self.identity.member).map(checked) {
             Ok(Contents::Whole(found)) => found,
             Ok(Contents::Damaged(damaged)) => {
-                let ops = damaged.ops.clone();
+                let ops = damaged.lost_ops.clone();
                 self.broken = Some((store, damaged));
                 return Err(Unusable::Damaged(ops));
             }
-            Err(refusal) => return Err(Unusable::Refused(refusal.to_string())),
+            Err(refusal) => return Err(Unusable::OpenFailed(refusal.to_string())),
         };
-        self.take(store, found, outcome, interruptions)
+        self.accept(store, found, outcome, interruptions)
     }
 
     /// What is left of the entries that were skipped when the store was last opened.
@@ -503,7 +503,7 @@ impl Store {
 
     /// Accepts the store for the next process if it contains everything it should. That includes the skipped entries,
     /// although the process does not receive them yet.
-    fn take(
+    fn accept(
         &mut self,
         store: nvm_log::Store<Sim>,
         found: StoredState,
@@ -523,7 +523,7 @@ impl Store {
         let (durable, records) = self.match_image(&whole)?;
         let fell_back = durable.snapshot != found.snapshot;
         let lost = self.pending.len() - records.len();
-        let (durable, released) = durable.completed(&whole);
+        let (durable, released) = durable.aligned_with(&whole);
         self.forget_process(durable);
         self.writer = Some(RecordWriter::new(store));
         self.found = Some(found);
@@ -561,7 +561,7 @@ impl Store {
     /// Fails if its contents differ from what they were.
     pub(crate) fn take_repaired(&mut self, found: StoredState) -> Result<Reopened, Unusable> {
         let (store, _) = self.broken.take().expect("its log was damaged");
-        self.take(store, found, Outcome::Clean, 0)
+        self.accept(store, found, Outcome::Clean, 0)
     }
 
     /// Finds the matching image, and the records that became durable without having been reported.
@@ -614,12 +614,12 @@ impl Store {
         self.last_flushes.clear();
         self.before_last_flushes = durable.clone();
         self.is_in_snapshot = false;
-        self.asked = durable.clone();
+        self.expected = durable.clone();
         self.durable = durable;
         self.last_token = 0;
         self.durable_token = 0;
         self.reported_token = 0;
-        self.given_up = None;
+        self.abandoned_snapshot = None;
         self.lost_power = false;
         self.is_rotten = false;
         self.is_flush_proof_lost = false;
@@ -631,17 +631,18 @@ impl Store {
     /// # Errors
     /// Fails if they differ.
     pub(crate) fn compare(&self, control: &Control, log: &[Viewstamp]) -> Result<(), String> {
-        if !same_promises(control, &self.asked.control) {
-            return Err(format!("control in memory {control:?}, in the store {:?}", self.asked.control));
+        if !same_promises(control, &self.expected.control) {
+            return Err(format!("control in memory {control:?}, in the store {:?}", self.expected.control));
         }
-        let stored = self.asked.entries.iter().map(|entry| entry.viewstamp);
+        let stored = self.expected.entries.iter().map(|entry| entry.viewstamp);
         let shared = log.len().min(stored.len());
-        let tails_agree = stored.skip(self.asked.entries.len() - shared).eq(log[log.len() - shared..].iter().copied());
+        let tails_agree =
+            stored.skip(self.expected.entries.len() - shared).eq(log[log.len() - shared..].iter().copied());
         // The core drops a released prefix only when the snapshot that covers it is durable.
-        let ends_agree = log.last().is_none_or(|last| *last == self.asked.last());
+        let ends_agree = log.last().is_none_or(|last| *last == self.expected.last());
         if !tails_agree || !ends_agree {
-            let first = self.asked.start();
-            let last = self.asked.last();
+            let first = self.expected.start();
+            let last = self.expected.last();
             return Err(format!("log in memory {:?}.., in the store {first} to {last}", log.last()));
         }
         Ok(())
@@ -697,7 +698,7 @@ mod tests {
         let mut store = Store::format(identity, &plan, Mutation::named(None));
         let mut previous = Viewstamp::default();
         for op in 1..=4 {
-            store.ask(Record::Append(entry(1, op, previous))).expect("it fits");
+            store.request(Record::Append(entry(1, op, previous))).expect("it fits");
             previous = Viewstamp { view: 1, op };
         }
         store
@@ -751,7 +752,7 @@ mod tests {
             store.damage(|disk| disk.damage(0, offset..offset + 32, |bytes| bytes.fill(0x5a)));
             match store.reopen(0, &mut dice) {
                 Ok(reopened) => harmless += usize::from(reopened.lost == 0),
-                Err(Unusable::Refused(_) | Unusable::Damaged(_)) => refused += 1,
+                Err(Unusable::OpenFailed(_) | Unusable::Damaged(_)) => refused += 1,
                 Err(other) => panic!("offset {offset}: {other:?}"),
             }
         }
@@ -767,7 +768,7 @@ mod tests {
         let image = store.disk.visible();
         store.end(End::Process, 0, &mut dice);
         store.reopen(0, &mut dice).expect("it is whole");
-        store.ask(Record::Append(entry(1, 5, newer.last()))).expect("it fits");
+        store.request(Record::Append(entry(1, 5, newer.last()))).expect("it fits");
         store.flush(1).expect("written");
         // Restore old contents with valid checksums.
         store.damage(|disk| {
@@ -782,7 +783,7 @@ mod tests {
     fn an_append_that_leaves_a_gap_is_reported() {
         let mut store = store(512);
         let gap = entry(1, 9, Viewstamp { view: 1, op: 8 });
-        assert!(store.ask(Record::Append(gap)).expect_err("a gap").contains("ends at (1, 4)"));
+        assert!(store.request(Record::Append(gap)).expect_err("a gap").contains("ends at (1, 4)"));
     }
 
     #[test]
@@ -790,7 +791,7 @@ mod tests {
         let mut store = store(512);
         let mut dice = Dice::new(1);
         let image = Arc::new(SnapshotImage::new(Viewstamp { view: 1, op: 3 }));
-        store.ask(Record::Snapshot { image, release: 2 }).expect("it fits");
+        store.request(Record::Snapshot { image, release: 2 }).expect("it fits");
         store.flush(5).expect("written");
         assert_eq!(store.durable.entries.front().map(|entry| entry.first_op()), Some(3));
         store.end(End::Clean, 0, &mut dice);

@@ -15,7 +15,10 @@ pub(crate) fn tolerated_losses(members: usize) -> usize {
 pub(crate) fn has_intact_store(member: &Member, last: Option<&View>) -> bool {
     let identity = member.store.identity;
     let store = &member.store;
-    if member.pair.as_ref().is_some_and(RingState::is_lost) || store.damaged().is_some() || store.may_have_bit_rot() {
+    if member.ring_state.as_ref().is_some_and(RingState::is_lost)
+        || store.damaged().is_some()
+        || store.may_have_bit_rot()
+    {
         return false;
     }
     last.is_none_or(|view| view.is_in_sync(identity.member, identity.incarnation))
@@ -52,7 +55,7 @@ pub(crate) fn may_lose(members: &[Member], wiped: &[bool], last: Option<&View>, 
             slot.member == member && slot.incarnation == incarnation && store.durable.view() >= view.number
         })
     };
-    let is_member = members[victim].store.asked.control.config.is_some();
+    let is_member = members[victim].store.expected.control.config.is_some();
     known && (!is_member || view.voters().filter(aware).count() >= view.majority())
 }
 

@@ -45,7 +45,7 @@ impl Trace {
 }
 
 /// Short form of a message, with entries as viewstamps.
-pub(crate) fn brief(message: &Message) -> String {
+pub(crate) fn brief_message(message: &Message) -> String {
     let mut text = String::new();
     let written = match message {
         Message::Append { view, previous, entries, commit } => {
@@ -107,7 +107,7 @@ pub(crate) fn brief_view(view: &rsm::View) -> String {
 /// Short form of a record.
 pub(crate) fn brief_record(record: &Record) -> String {
     match record {
-        Record::Control(control) => match (&control.config, &control.founding) {
+        Record::Control(control) => match (&control.config, &control.bootstrap_view) {
             (Some(config), _) => {
                 let promised = config.promised.map(|ballot| (ballot.round, ballot.proposer));
                 let vote = config.vote.as_ref().map(|vote| vote.ballot.round);

@@ -51,7 +51,7 @@ impl World {
             // Another log may need an entry that only this member's snapshot still covers.
             Ok(reopened) if self.is_damage_repairable() => {
                 self.invariants.counters.hit("damage that cost nothing");
-                return self.reopened(index, reopened);
+                return self.on_reopened(index, reopened);
             }
             Err(Unusable::Wrong(line)) => {
                 let detail = format!("member {}, {place}: {line}", index + 1);

@@ -23,7 +23,7 @@ use super::scenarios::Scenario;
 use super::short_pauses::Victims;
 use super::slowness::Slowness;
 use super::trace::Trace;
-use super::workload::asking::{Asking, Client, address_of};
+use super::workload::asking::{Client, Clients, address_of};
 use super::workload::locks::{FeaturePlan, LockEvent, LockWorld};
 
 /// An event. Members and clients are identified by index.
@@ -44,7 +44,7 @@ pub(crate) enum Event {
     /// A helper thread reads the entries that the process skipped at startup.
     ReadSkipped(usize, Run, Box<nvm_log::SkippedFrames>),
     /// The timer of a process that is repairing its log.
-    Mend(usize, Run),
+    RepairTimer(usize, Run),
     /// A process starts.
     Start(usize),
     /// A process makes a planned stop.
@@ -120,11 +120,11 @@ pub(crate) struct World {
     /// Operator requests.
     pub(crate) changes: Changes,
     /// Clients of the register and the key-value store.
-    pub(crate) asking: Asking,
+    pub(crate) clients: Clients,
     /// Clients of the lock service, and their connections.
     pub(crate) locks: LockWorld,
     /// Whether clients have stopped sending new commands.
-    pub(crate) clients_rest: bool,
+    pub(crate) clients_are_stopped: bool,
     /// Number of successful answers.
     pub(crate) answers_ok: u64,
     pub(crate) invariants: Invariants,
@@ -133,11 +133,11 @@ pub(crate) struct World {
     /// The bug that was injected.
     pub(crate) mutation: Mutation,
     /// Whether faults may happen.
-    pub(crate) unsafe_now: bool,
+    pub(crate) faults_enabled: bool,
     /// The current slowness of disks and links.
     pub(crate) slowness: Option<Slowness>,
     /// Time at which the faults end.
-    pub(crate) safe_at: u64,
+    pub(crate) faults_end_at: u64,
 }
 
 impl World {
@@ -170,7 +170,7 @@ impl World {
         World {
             bootstrap: Bootstrap { name: "simulated".into(), members: listed.collect(), mode: "durable".into() },
             network: Network::new(plan.machines(), plan.network.clone()),
-            asking: Asking { clients, ..Asking::default() },
+            clients: Clients { clients, ..Clients::default() },
             locks,
             wiped: vec![false; plan.members],
             changes: Changes::default(),
@@ -184,13 +184,13 @@ impl World {
             queue: BinaryHeap::new(),
             sequence: 0,
             runs: 0,
-            clients_rest: false,
+            clients_are_stopped: false,
             answers_ok: 0,
             invariants,
             trace: Trace::new(options.trace_lines),
-            unsafe_now: false,
+            faults_enabled: false,
             slowness: None,
-            safe_at: 0,
+            faults_end_at: 0,
             mutation,
             plan,
             scenario,
@@ -236,7 +236,8 @@ impl World {
                 if self.is_running(index, run) {
                     if matches!(input, Input::Durable { .. }) {
                         let process = self.members[index].process.as_mut();
-                        let no_room = process.map(|process| std::mem::take(&mut process.no_room)).unwrap_or_default();
+                        let no_room =
+                            process.map(|process| std::mem::take(&mut process.abandoned_snapshots)).unwrap_or_default();
                         for viewstamp in no_room {
                             self.deliver(index, Input::NoRoom { viewstamp });
                         }
@@ -250,12 +251,12 @@ impl World {
                     self.deliver(to, Input::Message { cluster, from, message });
                 }
             }
-            Event::Mend(index, run) => return self.on_repair_timer(index, run),
+            Event::RepairTimer(index, run) => return self.on_repair_timer(index, run),
             Event::Scrub(index, run) => return self.on_scrub(index, run),
             Event::ReadSkipped(index, run, skipped) => return self.on_read_skipped(index, run, &skipped),
             Event::Start(index) => return self.on_start(index),
             Event::Stop(index, run) => {
-                if self.unsafe_now && self.is_running(index, run) {
+                if self.faults_enabled && self.is_running(index, run) {
                     return self.stop(index);
                 }
             }
@@ -294,11 +295,11 @@ impl World {
     pub(crate) fn deliver(&mut self, index: usize, input: Input) {
         let Some(process) = &mut self.members[index].process else { return };
         process.inbox.push_back(input);
-        if !process.wakes {
-            process.wakes = true;
+        if !process.is_wake_scheduled {
+            process.is_wake_scheduled = true;
             let run = process.run;
             let pause = process.paused_until.saturating_sub(self.now);
-            let delay = pause + self.dice.between(self.plan.group_us);
+            let delay = pause + self.dice.between(self.plan.batch_delay_us);
             self.schedule(delay, Event::Wake(index, run));
         }
     }
@@ -317,7 +318,7 @@ impl World {
 
     /// Starts a process unless one is already running.
     fn on_start(&mut self, index: usize) -> Check {
-        self.members[index].starts = false;
+        self.members[index].is_start_scheduled = false;
         let member = &self.members[index];
         if member.process.is_some() || member.repairing.is_some() {
             return Ok(());
@@ -327,7 +328,7 @@ impl World {
 
     /// Starts a process from the store's contents.
     pub(crate) fn start(&mut self, index: usize) -> Check {
-        let Member { store, pair, .. } = &self.members[index];
+        let Member { store, ring_state: pair, .. } = &self.members[index];
         if store.damaged().is_some() || pair.as_ref().is_some_and(RingState::is_lost) {
             self.runs += 1;
             self.begin_repair(index, self.runs);

@@ -26,9 +26,9 @@ pub enum End {
 
 /// How long the followers took to see the new leader, in ascending order.
 #[derive(Clone, Debug)]
-pub struct Seen(pub Vec<Duration>);
+pub struct Latencies(pub Vec<Duration>);
 
-impl Seen {
+impl Latencies {
     /// The median time.
     pub fn median(&self) -> Duration {
         self.0.get(self.0.len() / 2).copied().unwrap_or_default()
@@ -47,7 +47,12 @@ type Sighting = (String, Instant);
 ///
 /// # Errors
 /// Fails if a client fails, or if a follower misses a leader.
-pub async fn leaders(endpoints: &[String], followers: usize, rounds: usize, end: End) -> Checked<Seen> {
+pub async fn measure_leader_changes(
+    endpoints: &[String],
+    followers: usize,
+    rounds: usize,
+    end: End,
+) -> Checked<Latencies> {
     let (sender, mut sights) = mpsc::unbounded_channel::<Sighting>();
     let mut watching = Vec::new();
     for _ in 0..followers {
@@ -81,7 +86,7 @@ pub async fn leaders(endpoints: &[String], followers: usize, rounds: usize, end:
     }
     watching.iter().for_each(tokio::task::JoinHandle::abort);
     times.sort_unstable();
-    Ok(Seen(times))
+    Ok(Latencies(times))
 }
 
 async fn connect(endpoints: &[String], name: &str) -> Checked<LockClient> {

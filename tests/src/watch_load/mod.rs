@@ -8,5 +8,5 @@
 mod leaders;
 mod stream;
 
-pub use leaders::{End, Seen, leaders};
-pub use stream::{Streamed, stream};
+pub use leaders::{End, Latencies, measure_leader_changes};
+pub use stream::{StreamReport, stream};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use lock_client::{LockChange, LockClient, LockEvent, Mode, WatchEvent, WatchedState};
 
-use crate::lab::{Blow, Checked, Cluster, Expected, Failure, views, wrong};
+use crate::lab::{Checked, Cluster, ExpectedView, Failure, StopSignal, views, wrong};
 
 const PREFIX: &str = "stream/";
 const LEASE: Duration = Duration::from_secs(30);
@@ -18,13 +18,13 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the watcher received.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Streamed {
+pub struct StreamReport {
     /// Number of changes.
     pub changes: u64,
     /// Number of full states. The first starts the watch, and the others follow a failover or an overflow.
     pub states: u64,
     /// Duration of the stream.
-    pub took: Duration,
+    pub duration: Duration,
 }
 
 /// Clients acquire and release locks until the watcher has received `changes` changes, while the primary is killed
@@ -33,7 +33,7 @@ pub struct Streamed {
 ///
 /// # Errors
 /// Fails if a change is missing or out of order, or if a client fails.
-pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<Streamed> {
+pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<StreamReport> {
     let endpoints = cluster.endpoints();
     let stop = Arc::new(AtomicBool::new(false));
     let mut causing = Vec::new();
@@ -48,7 +48,7 @@ pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<
     let watcher = LockClient::builder(&endpoints).name("watcher").lease(LEASE).connect().await?;
     let mut watch = watcher.watch(PREFIX);
     let mut state = WatchedState::default();
-    let mut streamed = Streamed::default();
+    let mut streamed = StreamReport::default();
     let began = Instant::now();
     let mut killed = 0;
     while streamed.changes < changes {
@@ -58,7 +58,7 @@ pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<
         }
         check_next_event(&mut watch, &mut state, &mut streamed).await?;
     }
-    streamed.took = began.elapsed();
+    streamed.duration = began.elapsed();
     stop.store(true, Ordering::Relaxed);
     for task in causing {
         task.await.map_err(|_| Failure::Wrong("a client panicked".into()))?.map_err(Failure::Wrong)?;
@@ -81,7 +81,7 @@ async fn cause_changes(client: LockClient, name: String, stop: Arc<AtomicBool>) 
 async fn check_next_event(
     watch: &mut lock_client::Watch,
     state: &mut WatchedState,
-    streamed: &mut Streamed,
+    streamed: &mut StreamReport,
 ) -> Checked<()> {
     let next = tokio::time::timeout(EVENT_TIMEOUT, watch.next()).await;
     match next.map_err(|_| Failure::Wrong(format!("no change within {EVENT_TIMEOUT:?}")))?? {
@@ -116,8 +116,8 @@ fn is_valid_next_event(event: &LockEvent, state: &WatchedState) -> bool {
 }
 
 async fn replace_primary(cluster: &mut Cluster) -> Checked<()> {
-    let anywhere: Expected = views(1..=u64::MAX, cluster.listed().clone());
+    let anywhere: ExpectedView = views(1..=u64::MAX, cluster.listed().clone());
     let primary = cluster.agree(&anywhere).await?.primary;
-    cluster.stop(primary, Blow::Kill).await?;
+    cluster.stop(primary, StopSignal::Kill).await?;
     cluster.launch(primary)
 }

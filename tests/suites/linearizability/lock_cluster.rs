@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use lock_client::blocking::block_on;
 use lock_client::{AcquireError, ForceRelease, LockClient, LockGuard, LockName, Mode, SessionId};
-use plumeria_tests::lab::{Blow, Checked, Cluster, views};
+use plumeria_tests::lab::{Checked, Cluster, StopSignal, views};
 use plumeria_tests::linearizability::locks::{Action, Answer, Call, History, Recorder, View, check};
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
@@ -33,9 +33,9 @@ struct SharedState {
 
 /// A user with its own client, which runs until it is stopped.
 struct User {
-    course: SharedState,
+    shared: SharedState,
     client: LockClient,
-    chance: Pcg64Mcg,
+    random: Pcg64Mcg,
 }
 
 impl User {
@@ -44,12 +44,12 @@ impl User {
     }
 
     fn run(mut self) {
-        while !self.course.stops.load(Ordering::Relaxed) {
-            let name = format!("lock/{}", self.chance.next_u64() % LOCKS);
-            if self.chance.next_u64().is_multiple_of(8) {
+        while !self.shared.stops.load(Ordering::Relaxed) {
+            let name = format!("lock/{}", self.random.next_u64() % LOCKS);
+            if self.random.next_u64().is_multiple_of(8) {
                 self.force();
             }
-            match self.chance.next_u64() % 10 {
+            match self.random.next_u64() % 10 {
                 0 => self.inspect(&name),
                 1..4 => self.acquire(&name, Mode::Shared),
                 _ => self.acquire(&name, Mode::Exclusive),
@@ -59,8 +59,8 @@ impl User {
     }
 
     fn acquire(&mut self, name: &str, mode: Mode) {
-        let call = self.course.recorder.acquire(name, self.session(), mode);
-        let timeout = Duration::from_millis(1 + self.chance.next_u64() % 2000);
+        let call = self.shared.recorder.acquire(name, self.session(), mode);
+        let timeout = Duration::from_millis(1 + self.random.next_u64() % 2000);
         match block_on(self.client.acquire_timeout(name, mode, timeout)) {
             Ok(guard) => self.hold(call, guard),
             Err(AcquireError::Timeout { .. }) => call.withdrawn(),
@@ -71,9 +71,9 @@ impl User {
     fn hold(&mut self, call: Call, guard: LockGuard) {
         let mut last_valid = Recorder::now();
         let held = call.granted(guard.token());
-        self.course.grants.fetch_add(1, Ordering::Relaxed);
+        self.shared.grants.fetch_add(1, Ordering::Relaxed);
         let mut until = 0;
-        for _ in 0..1 + self.chance.next_u64() % 50 {
+        for _ in 0..1 + self.random.next_u64() % 50 {
             // An invalid guard never becomes valid again, so if it is valid after the clock was read, it was also valid
             // at that time.
             let now = Recorder::now();
@@ -89,7 +89,7 @@ impl User {
     }
 
     fn inspect(&self, name: &str) {
-        let call = self.course.recorder.call(name, self.session(), Action::Inspect);
+        let call = self.shared.recorder.call(name, self.session(), Action::Inspect);
         if let Ok(entry) = block_on(self.client.inspect(name)) {
             let holders = entry.holders.iter().map(|holder| (holder.session.0, holder.token.0, holder.mode));
             call.answered(Answer::Holders(holders.collect()));
@@ -100,25 +100,25 @@ impl User {
     fn force(&mut self) {
         let Ok(entry) = block_on(self.client.inspect(FORCE_RELEASED_LOCK)) else { return };
         let Some(holder) = entry.holders.first() else { return };
-        let now = self.chance.next_u64().is_multiple_of(2);
+        let now = self.random.next_u64().is_multiple_of(2);
         let action = Action::ForceRelease { token: holder.token.0, now };
-        let call = self.course.recorder.call(FORCE_RELEASED_LOCK, SessionId(0), action);
+        let call = self.shared.recorder.call(FORCE_RELEASED_LOCK, SessionId(0), action);
         let force =
             ForceRelease { name: LockName::new(FORCE_RELEASED_LOCK).expect("a name"), token: holder.token, now };
         // If the answer lists no ended grant, an earlier attempt at this call may have ended it and lost its answer.
         // The outcome is then unknown.
         if block_on(self.client.force_release(force)).is_ok_and(|ended| !ended.is_empty()) {
             call.answered(Answer::Done);
-            self.course.forced.fetch_add(1, Ordering::Relaxed);
+            self.shared.forced.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Acquires a lock, and abandons the session without releasing it.
     fn die_holding_lock(self) {
-        let call = self.course.recorder.acquire("lock/0", self.session(), Mode::Exclusive);
+        let call = self.shared.recorder.acquire("lock/0", self.session(), Mode::Exclusive);
         let guard = block_on(self.client.acquire("lock/0", Mode::Exclusive)).expect("granted");
         let held = call.granted(guard.token());
-        self.course.recorder.end(self.session(), Recorder::now(), false);
+        self.shared.recorder.end(self.session(), Recorder::now(), false);
         self.client.abandon();
         drop((held, guard));
     }
@@ -128,7 +128,7 @@ impl SharedState {
     fn user(&self, endpoints: &[String], number: u64) -> User {
         let builder = LockClient::builder(endpoints.iter().cloned()).lease(LEASE).name(format!("user-{number}"));
         let client = block_on(builder.connect()).expect("connected");
-        User { course: self.clone(), client, chance: Pcg64Mcg::seed_from_u64(number) }
+        User { shared: self.clone(), client, random: Pcg64Mcg::seed_from_u64(number) }
     }
 
     #[expect(clippy::disallowed_methods, reason = "these are real threads")]
@@ -138,7 +138,7 @@ impl SharedState {
         std::thread::spawn(move || act(course.user(&endpoints, number)))
     }
 
-    async fn progress(&self) {
+    async fn wait_for_progress(&self) {
         let enough = self.grants.load(Ordering::Relaxed) + GRANTS;
         let waits = async {
             while self.grants.load(Ordering::Relaxed) < enough {
@@ -154,14 +154,14 @@ async fn run(server: &Path, course: &SharedState) -> Checked<()> {
     cluster.agree_on_any_view().await?;
     let endpoints = cluster.endpoints();
     let users: Vec<_> = (0..CLIENTS).map(|number| course.spawn(&endpoints, number, User::run)).collect();
-    course.progress().await;
+    course.wait_for_progress().await;
     let killed = cluster.agree_on_any_view().await?;
-    cluster.stop(killed.primary, Blow::Kill).await?;
+    cluster.stop(killed.primary, StopSignal::Kill).await?;
     cluster.agree(&views(killed.view + 1..=u64::MAX, (1..=3).filter(|id| *id != killed.primary))).await?;
     let dying = course.spawn(&endpoints, CLIENTS, User::die_holding_lock);
-    course.progress().await;
+    course.wait_for_progress().await;
     cluster.launch(killed.primary)?;
-    course.progress().await;
+    course.wait_for_progress().await;
     course.stops.store(true, Ordering::Relaxed);
     for user in users.into_iter().chain([dying]) {
         tokio::task::spawn_blocking(|| user.join()).await.expect("joined").expect("the user found nothing wrong");

@@ -32,7 +32,7 @@ struct Guard {
 #[derive(Debug)]
 pub(super) struct SimulatedLock {
     view: View,
-    chance: Pcg64Mcg,
+    random: Pcg64Mcg,
     now: u64,
     rare: u64,
     /// Grants, including those of sessions whose clients are dead.
@@ -62,7 +62,7 @@ impl SimulatedLock {
         let users = (0..CLIENTS * users_of_each).map(|user| (1 + (user / users_of_each) as u64, User::Idle));
         let mut truth = SimulatedLock {
             view,
-            chance: Pcg64Mcg::seed_from_u64(seed),
+            random: Pcg64Mcg::seed_from_u64(seed),
             now: 0,
             rare,
             grants: BTreeMap::new(),
@@ -97,7 +97,7 @@ impl SimulatedLock {
     }
 
     fn below(&mut self, bound: u64) -> u64 {
-        below(&mut self.chance, bound)
+        below(&mut self.random, bound)
     }
 
     fn step(&mut self) {

@@ -77,7 +77,7 @@ fn small_histories_are_judged_as_by_brute_force() {
 struct Call {
     key: u64,
     action: Action<u64>,
-    called: u64,
+    called_at: u64,
     answer: Option<Answer<u64>>,
 }
 
@@ -113,26 +113,26 @@ fn long_history(seed: u64) -> Vec<(u64, Operation<u64>)> {
                     1 => Action::Put(Some(now).filter(|now| now % 7 > 0)),
                     _ => Action::Cas { expected: registers[key as usize], value: Some(now) },
                 };
-                *client = Some(Call { key, action, called: now, answer: None });
+                *client = Some(Call { key, action, called_at: now, answer: None });
             }
-            Some(Call { key, action, called, answer }) if below(chance, 25) == 0 => {
+            Some(Call { key, action, called_at: called, answer }) if below(chance, 25) == 0 => {
                 if answer.is_none() {
                     late.push((key, action.clone()));
                 }
                 operations.push((key, Operation { action, called, returned: None }));
             }
-            Some(Call { key, action, called, answer: None }) => {
+            Some(Call { key, action, called_at: called, answer: None }) => {
                 let answer = Some(execute(&mut registers[key as usize], &action));
-                *client = Some(Call { key, action, called, answer });
+                *client = Some(Call { key, action, called_at: called, answer });
             }
-            Some(Call { key, action, called, answer: Some(answer) }) => {
+            Some(Call { key, action, called_at: called, answer: Some(answer) }) => {
                 operations.push((key, Operation { action, called, returned: Some((now, answer)) }));
             }
         }
     }
     let under_way = clients.into_iter().flatten();
     operations.extend(under_way.map(|call| {
-        let Call { key, action, called, .. } = call;
+        let Call { key, action, called_at: called, .. } = call;
         (key, Operation { action, called, returned: None })
     }));
     operations

@@ -41,7 +41,7 @@ impl Table {
             }
             (_, op) => op,
         };
-        let number = self.machine.applied() + 1;
+        let number = self.machine.applied_op() + 1;
         let reply = Reply::decode(&self.machine.apply(number, &op.encode())).expect("a reply");
         match (self.bug, reply) {
             (Some(Bug::ClaimsTwice), Reply::Outcome(Outcome::NotHeld)) => {
@@ -52,15 +52,16 @@ impl Table {
     }
 
     fn record(&mut self, session: SessionId, action: Action, answer: Answer) {
-        let now = self.machine.applied();
+        let now = self.machine.applied_op();
         self.history.add("a", Operation { session: session.0, action, called: now, returned: Some((now, answer)) });
     }
 
     /// A new session asks for the lock, with or without a ticket, and uses it for a moment.
     fn take(&mut self, ticket: Option<u64>) -> Option<(SessionId, FencingToken)> {
-        let open = Open { nonce: self.machine.applied().into(), lease_ms: 60_000, identity: ClientIdentity::default() };
+        let open =
+            Open { nonce: self.machine.applied_op().into(), lease_ms: 60_000, identity: ClientIdentity::default() };
         self.apply(Op::Open(open));
-        let session = SessionId(self.machine.applied());
+        let session = SessionId(self.machine.applied_op());
         let floor = RequestNumber(1);
         let request = Request { number: floor, command: Command::Acquire { name: name(), mode: Mode::Exclusive } };
         let reply = self.apply(match ticket {
@@ -69,7 +70,7 @@ impl Table {
         });
         let token = if let Reply::Outcome(Outcome::Granted { token, .. }) = reply { Some(token.0) } else { None };
         if let Some(from) = ticket {
-            self.history.add_claim("a", Claim { from, called: self.machine.applied(), token });
+            self.history.add_claim("a", Claim { from, called: self.machine.applied_op(), token });
         }
         self.record(session, Action::Acquire { mode: Mode::Exclusive }, Answer::Granted { token: token? });
         self.record(session, Action::Release { token: token? }, Answer::Done);
@@ -83,7 +84,7 @@ impl Table {
         let request = Request { number: floor, command: Command::Release { name: name(), token, requeue: None } };
         self.apply(Op::Transfer { session, floor, request, digest, within_ms: 1000, quota: None });
         self.parked_with = digest;
-        self.history.add_transfer("a", Transfer { from: token.0, until: self.machine.applied() + 1000 });
+        self.history.add_transfer("a", Transfer { from: token.0, until: self.machine.applied_op() + 1000 });
         token.0
     }
 }

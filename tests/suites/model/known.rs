@@ -1,13 +1,13 @@
 //! Two-phase commit from Gray and Lamport, "Consensus on Transaction Commit" (2006). Its TLA+ specification `TwoPhase`
 //! has published state counts: 288 with 3 resource managers, and 8,832 with 5.
 
-use plumeria_tests::model::protocol::{Choice, Effects, Event, Item, Protocol, Spent};
+use plumeria_tests::model::protocol::{Choice, Effects, Event, EventCounts, Item, Protocol};
 use plumeria_tests::model::search::{Bounds, explore};
 
 struct TwoPhase {
     managers: usize,
     /// Injects a bug: the transaction manager commits as soon as it receives any prepared message.
-    is_hasty: bool,
+    commits_early: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -63,11 +63,11 @@ impl Protocol for TwoPhase {
         (roles, Vec::new())
     }
 
-    fn limits(&self) -> Spent {
-        Spent::default()
+    fn limits(&self) -> EventCounts {
+        EventCounts::default()
     }
 
-    fn stimuli(&self, member: usize, role: &Role, _: &Spent, out: &mut Vec<Choice<TwoPhaseAction>>) {
+    fn stimuli(&self, member: usize, role: &Role, _: &EventCounts, out: &mut Vec<Choice<TwoPhaseAction>>) {
         let mut offer = |stimulus| out.push(Choice { stimulus, helpers: 0 });
         match role {
             Role::Resource(Phase::Working) => {
@@ -75,7 +75,7 @@ impl Protocol for TwoPhase {
                 offer(TwoPhaseAction::GiveUp);
             }
             Role::Transaction { phase: Phase::Working, prepared } => {
-                let ready = if self.is_hasty { prepared.contains(&true) } else { prepared.iter().all(|yes| *yes) };
+                let ready = if self.commits_early { prepared.contains(&true) } else { prepared.iter().all(|yes| *yes) };
                 if ready {
                     offer(TwoPhaseAction::Decide(true));
                 }
@@ -155,10 +155,10 @@ impl Protocol for WithoutFacts {
     fn start(&self) -> (Vec<Role>, Vec<Item<TwoPhaseMessage, Fact>>) {
         self.0.start()
     }
-    fn limits(&self) -> Spent {
+    fn limits(&self) -> EventCounts {
         self.0.limits()
     }
-    fn stimuli(&self, member: usize, role: &Role, spent: &Spent, out: &mut Vec<Choice<TwoPhaseAction>>) {
+    fn stimuli(&self, member: usize, role: &Role, spent: &EventCounts, out: &mut Vec<Choice<TwoPhaseAction>>) {
         self.0.stimuli(member, role, spent, out);
     }
     fn may_hold(&self, _: usize, _: &Role) -> bool {
@@ -188,16 +188,16 @@ impl Protocol for WithoutFacts {
 #[test]
 fn two_phase_commit_has_the_published_number_of_states() {
     for (managers, states) in [(3, 288), (5, 8_832)] {
-        let report = explore(&WithoutFacts(TwoPhase { managers, is_hasty: false }), UNBOUNDED);
+        let report = explore(&WithoutFacts(TwoPhase { managers, commits_early: false }), UNBOUNDED);
         assert_eq!((report.states, report.is_exhaustive), (states, true), "{managers} resource managers");
     }
 }
 
 #[test]
 fn a_two_phase_commit_that_commits_too_early_is_caught_with_a_shortest_trace() {
-    let right = explore(&TwoPhase { managers: 3, is_hasty: false }, UNBOUNDED);
+    let right = explore(&TwoPhase { managers: 3, commits_early: false }, UNBOUNDED);
     assert!(right.violation.is_none() && right.is_exhaustive);
-    let wrong = explore(&TwoPhase { managers: 3, is_hasty: true }, UNBOUNDED);
+    let wrong = explore(&TwoPhase { managers: 3, commits_early: true }, UNBOUNDED);
     let (rule, trace) = wrong.violation.expect("caught");
     assert_eq!(rule, "one commits and one aborts");
     let steps = trace.iter().filter(|line| line.contains(". member")).count();

@@ -6,7 +6,7 @@ mod known;
 mod mutants;
 
 use plumeria_tests::model::search::{Bounds, Report, explore};
-use plumeria_tests::model::{Grain, PaxosBounds, PaxosModel, Scene, ViewBounds, ViewModel, Without, check_quorums};
+use plumeria_tests::model::{BrokenRule, Grain, PaxosBounds, PaxosModel, Scene, ViewBounds, ViewModel, check_quorums};
 use test_size::short_or_long;
 
 const WITHOUT_BOUND: Bounds = Bounds { depth: usize::MAX, states: usize::MAX };
@@ -34,7 +34,7 @@ fn expect_no_violation(name: &str, report: &Report) {
 #[test]
 fn every_sequence_of_views_keeps_a_holder_in_every_quorum() {
     for (most, rows) in [(3, 30), (5, 115)] {
-        let found = check_quorums(3, most, Without::Nothing);
+        let found = check_quorums(3, most, BrokenRule::Nothing);
         println!("up to {most} members: {} rows, {} successions", found.rows, found.successions);
         assert_eq!((found.violation, found.rows), (None, rows), "up to {most} members");
     }
@@ -42,12 +42,12 @@ fn every_sequence_of_views_keeps_a_holder_in_every_quorum() {
 
 #[test]
 fn all_but_one_of_the_quorum_rules_are_necessary() {
-    for without in [Without::CommittedBarrier, Without::BarrierHeld, Without::VotersOnly] {
+    for without in [BrokenRule::CommittedBarrier, BrokenRule::BarrierHeld, BrokenRule::VotersOnly] {
         assert!(check_quorums(3, 4, without).violation.is_some(), "{without:?}");
     }
     // The rule that syncing members' acknowledgements do not count is not needed here, because any quorum of reporters
     // also intersects a quorum that contains syncing members.
-    assert_eq!(check_quorums(3, 5, Without::InSyncAcks).violation, None);
+    assert_eq!(check_quorums(3, 5, BrokenRule::InSyncAcks).violation, None);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use lock_client::{AcquireError, BackupHeader, LockClient, MemberChange, Mode, change_members, fetch_backup};
-use plumeria_tests::lab::{Blow, Cluster, Expected, run_test, views};
+use plumeria_tests::lab::{Cluster, ExpectedView, StopSignal, run_test, views};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The lease of all the old cluster's clients, which the new cluster waits out.
@@ -73,7 +73,7 @@ async fn add(cluster: &Cluster, id: u64) {
     panic!("member {id} is not added");
 }
 
-fn in_sync(members: impl IntoIterator<Item = u64>) -> Expected {
+fn in_sync(members: impl IntoIterator<Item = u64>) -> ExpectedView {
     views(1..=99, members)
 }
 
@@ -89,7 +89,7 @@ fn after_a_restore_tokens_are_greater_and_no_lock_is_granted_before_the_longest_
         let later = client.acquire("orders/2", Mode::Exclusive).await.expect("free");
         let tokens = [held.token(), later.token()];
         for id in 1..=3 {
-            old.stop(id, Blow::Kill).await?;
+            old.stop(id, StopSignal::Kill).await?;
         }
         let stopped = Instant::now();
 
@@ -109,7 +109,7 @@ fn after_a_restore_tokens_are_greater_and_no_lock_is_granted_before_the_longest_
         (1..=3).try_for_each(|id| new.launch(id))?;
         for id in [2, 3] {
             add(&new, id).await;
-            new.list(1..=id);
+            new.set_listed(1..=id);
         }
         new.agree(&in_sync([1, 2, 3])).await?;
 
@@ -122,7 +122,7 @@ fn after_a_restore_tokens_are_greater_and_no_lock_is_granted_before_the_longest_
             assert!((FLOOR + 1..1 << 53).contains(&guard.token().0), "{name}: {}", guard.token());
         }
         // The restored member is not the only one that has the state.
-        new.stop(1, Blow::Kill).await?;
+        new.stop(1, StopSignal::Kill).await?;
         let guard =
             timeout(DEADLINE, client.acquire("orders/4", Mode::Exclusive)).await.expect("in time").expect("free");
         assert!(guard.token().0 > FLOOR);
@@ -139,7 +139,7 @@ fn a_client_of_the_old_cluster_learns_from_the_new_one_that_its_session_is_lost(
         let client = connect(&cluster.endpoints(), "before").await;
         let guard = client.acquire("orders/1", Mode::Exclusive).await.expect("free");
         let file = save(&cluster.endpoint(1), dir.path()).await;
-        cluster.stop(1, Blow::Kill).await?;
+        cluster.stop(1, StopSignal::Kill).await?;
         cluster.wipe(1)?;
         // The new cluster reuses the old one's addresses.
         let restored = restore(&cluster, 1, &file, &["--max-lease", "3s"]);
@@ -181,7 +181,7 @@ fn a_backup_lists_held_locks_and_a_damaged_one_is_rejected_with_a_one_line_error
         let in_use =
             restore(&cluster, 1, &file, &["--old-data-dir", &cluster.disk(1).join("data").display().to_string()]);
         assert!(error_line(&in_use).contains("is in use"), "the old cluster runs: {in_use:?}");
-        cluster.stop(1, Blow::Kill).await?;
+        cluster.stop(1, StopSignal::Kill).await?;
         assert!(error_line(&restore(&cluster, 1, &file, &[])).contains("is not empty"), "its store is there");
         cluster.wipe(1)?;
         let mut damaged = good.clone();

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use lock_client::blocking::block_on;
 use lock_client::{FencingToken, LockClient, Mode, SessionId};
-use plumeria_tests::lab::{Blow, Checked, Cluster, Hosts, run_test};
+use plumeria_tests::lab::{Checked, Cluster, Hosts, StopSignal, run_test};
 use plumeria_tests::linearizability::locks::{Recorder, View, check};
 use rustix::process::Signal;
 use test_cluster::DEADLINE;
@@ -46,7 +46,7 @@ async fn replace_slow_primary(signal: Signal, how: &str) -> Checked<()> {
     let hosts = Hosts::new()?;
     let mut cluster = Cluster::new(server(), Cluster::loopback(3)?)?;
     for id in 1..=3 {
-        cluster.set_launcher(id, hosts.entrance(1)?);
+        cluster.set_launcher(id, hosts.command_prefix(1)?);
         cluster.launch(id)?;
     }
     cluster.agree_on_any_view().await?;
@@ -110,11 +110,11 @@ fn members_whose_stderr_is_a_full_pipe_replace_their_primary_and_stop_when_asked
         (1..=3).try_for_each(|id| cluster.launch(id))?;
         let old = cluster.agree_on_any_view().await?.primary;
         (1..=3).try_for_each(|id| cluster.block_output(id))?;
-        cluster.stop(old, Blow::Kill).await?;
+        cluster.stop(old, StopSignal::Kill).await?;
         let client = LockClient::builder(cluster.endpoints()).connect_timeout(DEADLINE).connect().await?;
         drop(client.acquire_timeout("free", Mode::Exclusive, DEADLINE).await?);
         client.close().await?;
-        cluster.stop(old % 3 + 1, Blow::Term).await
+        cluster.stop(old % 3 + 1, StopSignal::Term).await
     });
 }
 
@@ -192,7 +192,7 @@ fn a_wall_clock_step_does_not_cut_guaranteed_validity_short() {
         let hosts = Hosts::new()?;
         let cluster = Cluster::start(server(), 1)?;
         cluster.agree_on_any_view().await?;
-        let entrance = hosts.entrance(1)?;
+        let entrance = hosts.command_prefix(1)?;
         let mut holder = tokio::process::Command::new(&entrance[0]);
         holder.args(&entrance[1..]).arg(std::env::current_exe()?);
         holder

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use plumeria_tests::lab::{Blow, Checked, Cluster, Expected, Keeper, has_shared_memory, run_test, views};
+use plumeria_tests::lab::{Checked, Cluster, ExpectedView, Keeper, StopSignal, has_shared_memory, run_test, views};
 use rsm::Durability;
 
 /// Three members with their mirrors, and a client that holds a lock. `None` if this machine has no
@@ -25,17 +25,17 @@ async fn start_with_mirrors() -> Checked<Option<(Cluster, Keeper)>> {
 }
 
 /// All members are in sync, with any primary. A slow machine may change the primary unexpectedly.
-fn in_sync_with_any_primary() -> Expected {
+fn in_sync_with_any_primary() -> ExpectedView {
     views(1..=99, [1, 2, 3])
 }
 
 /// Waits until all members have mirrors, and then crashes these hosts at once, with all their processes.
 async fn crash(cluster: &mut Cluster, ids: &[u64]) -> Checked<()> {
     cluster.await_mirrors().await?;
-    ids.iter().try_for_each(|id| cluster.send(*id, Blow::Kill))?;
+    ids.iter().try_for_each(|id| cluster.send(*id, StopSignal::Kill))?;
     for id in ids {
-        cluster.ended(*id).await?;
-        cluster.forget(*id)?;
+        cluster.wait_for_exit(*id).await?;
+        cluster.wipe_memory(*id)?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use lock_client::{
     AcquireError, ForceRelease, LockClient, MemberChange, Mode, Once, Period, PermitError, QueryError, Refusal, Retry,
     Tls, TlsFiles, change_members, member_status,
 };
-use lock_server::certificates::{Authority, Holder, Issued};
+use lock_server::certificates::{Authority, CertifiedKey, Holder};
 use plumeria_tests::lab::{Cluster, Turn};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -52,7 +52,7 @@ fn write(path: &Path, text: &str) {
 }
 
 /// Writes a certificate and its key.
-fn write_pair(dir: &Path, stem: &str, issued: &Issued, cluster: &str) -> TlsFiles {
+fn write_pair(dir: &Path, stem: &str, issued: &CertifiedKey, cluster: &str) -> TlsFiles {
     let at = |extension| dir.join(format!("{stem}.{extension}"));
     let files =
         TlsFiles { certificate: at("crt"), key: at("key"), authority: dir.join("ca.crt"), cluster: cluster.into() };
@@ -89,7 +89,7 @@ impl TlsCluster {
     /// Issues a certificate and writes it with its key.
     fn issue(&self, holder: &Holder) -> TlsFiles {
         let issued = self.authority.issue(holder, SystemTime::now() + DAY).expect("issued");
-        write_pair(self.dir.path(), &format!("{}-of-a-test", holder.stem()), &issued, CLUSTER)
+        write_pair(self.dir.path(), &format!("{}-of-a-test", holder.file_stem()), &issued, CLUSTER)
     }
 
     fn tls(&self, holder: &Holder) -> Tls {

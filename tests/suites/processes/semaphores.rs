@@ -12,7 +12,7 @@ use lock_client::{
     AcquireError, ForceRelease, LockClient, LockName, Mode, Once, OnceError, Period, Permit, PermitChange, PermitError,
     QueryError, Resource, Retry, RunOutcome, RunRequest, Schedule, SemaphoreEvent, SemaphoreWatch, member_about,
 };
-use plumeria_tests::lab::{Blow, Cluster, Turn};
+use plumeria_tests::lab::{Cluster, StopSignal, Turn};
 use test_cluster::wait::until_async;
 use tokio::time::{sleep, timeout};
 
@@ -81,7 +81,7 @@ fn l33_permits_are_granted_in_order_with_the_lowest_free_slot_even_after_a_failo
         assert!(error.to_string().starts_with("no permit was acquired within 50 ms"), "{error}");
 
         let primary = cluster.agree_on_any_view().await.expect("a view").primary;
-        cluster.stop(primary, Blow::Kill).await.expect("it runs");
+        cluster.stop(primary, StopSignal::Kill).await.expect("it runs");
         drop(first);
         let large = large.await.expect("no panic");
         assert!(large.slot() == 0 && large.token() > second.token() && second.is_valid());
@@ -186,7 +186,7 @@ fn l35_a_period_has_one_run_also_after_a_restart_of_all_members_without_sessions
         }
 
         for id in 1..=3 {
-            cluster.stop(id, Blow::Kill).await.expect("it runs");
+            cluster.stop(id, StopSignal::Kill).await.expect("it runs");
         }
         for id in 1..=3 {
             cluster.launch(id).expect("a process");

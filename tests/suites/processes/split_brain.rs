@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use plumeria_tests::lab::{Blow, Cluster, run_test};
-use test_cluster::wait::found;
+use plumeria_tests::lab::{Cluster, StopSignal, run_test};
+use test_cluster::wait::until_some;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -29,7 +29,7 @@ fn a_member_does_not_start_while_an_outdated_member_of_another_cluster_answers()
         let mut cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), 3)?;
         cluster.agree_on_any_view().await?;
         for id in cluster.live() {
-            cluster.stop(id, Blow::Kill).await?;
+            cluster.stop(id, StopSignal::Kill).await?;
         }
         let listener = TcpListener::bind(cluster.endpoint(2)).await?;
         let outdated = tokio::spawn(async move {
@@ -40,7 +40,7 @@ fn a_member_does_not_start_while_an_outdated_member_of_another_cluster_answers()
 
         cluster.launch(1)?;
         let reason = "another cluster could grant the same locks";
-        found("the reason in the log", async || std::fs::read_to_string(cluster.log(1)).ok()?.find(reason)).await;
+        until_some("the reason in the log", async || std::fs::read_to_string(cluster.log(1)).ok()?.find(reason)).await;
         assert!(cluster.status(1).await.is_none());
 
         // Such an answer does not prove that the cluster was replaced, so the member starts once the outdated one is
@@ -48,7 +48,7 @@ fn a_member_does_not_start_while_an_outdated_member_of_another_cluster_answers()
         outdated.abort();
         drop(outdated.await);
         (2..=3).try_for_each(|id| cluster.launch(id))?;
-        found("member 1 serves", async || cluster.status(1).await.filter(|status| status.serving)).await;
+        until_some("member 1 serves", async || cluster.status(1).await.filter(|status| status.serving)).await;
         Ok(())
     });
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use lock_client::{LockClient, Mode, TRANSFER_MAX};
-use plumeria_tests::lab::{Blow, Cluster, run_test};
+use plumeria_tests::lab::{Cluster, StopSignal, run_test};
 use test_cluster::DEADLINE;
 
 #[test]
@@ -18,7 +18,7 @@ fn l40_a_parked_lock_survives_a_failover() {
         let ticket = guard.transfer(TRANSFER_MAX).await.expect("a ticket");
 
         let primary = cluster.agree_on_any_view().await?.primary;
-        cluster.stop(primary, Blow::Kill).await?;
+        cluster.stop(primary, StopSignal::Kill).await?;
 
         let worker = connect().await?;
         assert!(worker.claim(&ticket).await.expect("the lock is parked").token() > token);

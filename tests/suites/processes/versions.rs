@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
 use lock_client::{LockClient, MemberChange, MemberStatus, Mode, Once, Period, Retry, change_members};
-use plumeria_tests::lab::{Blow, Checked, Cluster, run_test};
+use plumeria_tests::lab::{Checked, Cluster, StopSignal, run_test};
 use test_cluster::DEADLINE;
-use test_cluster::wait::found;
+use test_cluster::wait::until_some;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -27,7 +27,7 @@ impl Versions {
     /// Creates a cluster of three members. Member 4 can be added.
     async fn start() -> Checked<Versions> {
         let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), Cluster::loopback(4)?)?;
-        cluster.list(1..=3);
+        cluster.set_listed(1..=3);
         let mut revisions = Vec::new();
         for id in 1..=4 {
             let real = format!("{}:{}", cluster.places()[&id].host, 7000 + id);
@@ -48,7 +48,7 @@ impl Versions {
 
     async fn restart(&mut self, id: u64, revision: u32) -> Checked<()> {
         if self.cluster.live().contains(&id) {
-            self.cluster.stop(id, Blow::Kill).await?;
+            self.cluster.stop(id, StopSignal::Kill).await?;
         }
         self.revisions[id as usize - 1].store(revision, Ordering::SeqCst);
         self.cluster.launch(id)
@@ -62,7 +62,7 @@ impl Versions {
     async fn wait_for_primary_status(&self, holds: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
         let is_it =
             |status: &MemberStatus| status.serving && status.role == lock_client::Role::Primary && holds(status);
-        found("a primary", async || self.cluster.statuses().await.into_values().find(is_it)).await
+        until_some("a primary", async || self.cluster.statuses().await.into_values().find(is_it)).await
     }
 
     /// Checks that the member is not counted and receives no ops, and that both sides report the reason.
@@ -73,9 +73,9 @@ impl Versions {
             .await;
         assert!(!primary.view.expect("a view").in_sync.contains(&id));
         let _guard = self.connect().await?.acquire(format!("without/{id}").as_str(), Mode::Exclusive).await?;
-        found("the reason in the log", async || std::fs::read_to_string(self.cluster.log(id)).ok()?.find(&reason))
+        until_some("the reason in the log", async || std::fs::read_to_string(self.cluster.log(id)).ok()?.find(&reason))
             .await;
-        let status = found("a status", async || self.cluster.status(id).await).await;
+        let status = until_some("a status", async || self.cluster.status(id).await).await;
         assert!(!status.serving && status.last_op <= primary.last_op, "{status:?}");
         Ok(())
     }
@@ -111,7 +111,7 @@ fn l36_a_new_cluster_grants_its_first_permit_and_job_after_a_restart_without_its
             .wait_for_primary_status(|status| status.view.as_ref().is_some_and(|view| status.commit_op > view.id))
             .await
             .id;
-        versions.cluster.stop(first, Blow::Kill).await?;
+        versions.cluster.stop(first, StopSignal::Kill).await?;
         for id in versions.cluster.live() {
             versions.restart(id, NEW).await?;
         }
@@ -128,7 +128,7 @@ fn l36_an_older_member_that_is_added_gets_no_ops_and_counts_only_after_its_upgra
     run_test(async {
         let mut versions = Versions::start().await?;
         let add = MemberChange::Add { member: 4, address: versions.cluster.endpoint(4), witness: false };
-        found("a view with four members", async || {
+        until_some("a view with four members", async || {
             let primary = versions.wait_for_primary_status(|_| true).await;
             drop(change_members(&versions.cluster.endpoint(primary.id), None, add.clone()).await);
             primary.view.filter(|view| view.members.len() == 4)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use lock_client::{LockClient, Mode};
-use plumeria_tests::lab::{Blow, Checked, Cluster, Hosts, run_test};
+use plumeria_tests::lab::{Checked, Cluster, Hosts, StopSignal, run_test};
 use test_cluster::DEADLINE;
 use test_size::short_or_long;
 use tokio::task::JoinSet;
@@ -77,7 +77,7 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
     let others: Vec<u64> = (1..=3).filter(|member| *member != old.primary).collect();
     let old_acquires = requests(&cluster, &others, "acquire")?;
     let old_lists = requests(&cluster, &others, "query")?;
-    cluster.stop(old.primary, Blow::Kill).await?;
+    cluster.stop(old.primary, StopSignal::Kill).await?;
     wait_for_requests(&cluster, &others, "query", old_lists + clients).await?;
     let began = Instant::now();
     let before = requests(&cluster, &others, "")?;
@@ -110,7 +110,7 @@ fn with_flushes_of_200_ms_a_release_overtakes_20_000_acquires_of_its_client() {
     run_test(async {
         let hosts = Hosts::new()?;
         let mut cluster = Cluster::new(server(), Cluster::loopback(1)?)?;
-        cluster.set_launcher(1, hosts.entrance(1)?);
+        cluster.set_launcher(1, hosts.command_prefix(1)?);
         cluster.launch(1)?;
         cluster.agree_on_any_view().await?;
         let client = LockClient::builder(cluster.endpoints()).connect().await?;

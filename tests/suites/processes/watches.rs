@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use plumeria_tests::lab::{Checked, Cluster, run_test, views};
-use plumeria_tests::watch_load::{End, leaders, stream};
+use plumeria_tests::watch_load::{End, measure_leader_changes, stream};
 
 async fn start() -> Checked<Cluster> {
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), 3)?;
@@ -16,7 +16,7 @@ fn followers_see_each_new_leader_with_its_value() {
     run_test(async {
         let cluster = start().await?;
         for end in [End::Resigns, End::Dies] {
-            let seen = leaders(&cluster.endpoints(), 3, 3, end).await?;
+            let seen = measure_leader_changes(&cluster.endpoints(), 3, 3, end).await?;
             assert_eq!(seen.0.len(), 9);
         }
         Ok(())

@@ -54,11 +54,11 @@ const OUT_OF_SPACE_ERRORS: [&str; 2] = ["507 Insufficient Storage", "QuotaExceed
 pub(crate) struct Bucket {
     pub(crate) address: BucketAddress,
     /// The client for single-object requests. It does no retries of its own.
-    objects: AmazonS3,
+    object_client: AmazonS3,
     /// The client for listings and `DeleteObjects`, which no application waits for.
-    batches: AmazonS3,
+    batch_client: AmazonS3,
     /// Builds a client for each upload, because the S3 client can only add and sign a header for all of its requests.
-    uploads: AmazonS3Builder,
+    upload_client_builder: AmazonS3Builder,
     uplink: Arc<Uplink>,
     /// The file system's directory in the bucket.
     root: Path,
@@ -112,7 +112,15 @@ impl Bucket {
         let uploads = builder.with_retry(retry(0));
         let batches = batches.map_err(|error| describe(address, &error))?;
         let root = Path::parse(format!("{}/{id:032x}", address.prefix)).map_err(|error| describe(address, &error))?;
-        Ok(Bucket { address: address.clone(), objects, batches, uploads, uplink, root, warned_at: Mutex::default() })
+        Ok(Bucket {
+            address: address.clone(),
+            object_client: objects,
+            batch_client: batches,
+            upload_client_builder: uploads,
+            uplink,
+            root,
+            warned_at: Mutex::default(),
+        })
     }
 
     /// Marks the bucket as belonging to this file system, and tests each kind of request.
@@ -120,7 +128,7 @@ impl Bucket {
         let probe = self.path("probe");
         let failed = |error| self.describe(&error);
         self.write_small_object("probe", "yfs\n".into()).await?;
-        self.batches.list(Some(&self.root)).next().await.transpose().map_err(failed)?;
+        self.batch_client.list(Some(&self.root)).next().await.transpose().map_err(failed)?;
         self.delete_one(&probe).await?;
         self.write_small_object(ID, "yfs\n".into()).await?;
         self.check().await
@@ -129,7 +137,7 @@ impl Bucket {
     /// Checks that the bucket responds and belongs to this file system.
     pub(crate) async fn check(&self) -> Result<(), String> {
         let path = self.path(ID);
-        repeat(|| self.objects.get_range(&path, 0..1)).await.map(drop).map_err(|error| match error {
+        retry(|| self.object_client.get_range(&path, 0..1)).await.map(drop).map_err(|error| match error {
             // yfs does not recreate the marker, because a wrong or lost bucket gives the same response.
             object_store::Error::NotFound { .. } => format!(
                 "the bucket {} does not exist, or yfs's marker object '{path}' is missing from it; if the bucket \
@@ -143,7 +151,7 @@ impl Bucket {
     /// Reads a small object stored alongside the extents. Returns `None` if the server says that it does not exist.
     pub(crate) async fn read_small_object(&self, name: &str) -> Result<Option<Bytes>, String> {
         let path = &self.path(name);
-        match repeat(|| async move { self.objects.get(path).await?.bytes().await }).await {
+        match retry(|| async move { self.object_client.get(path).await?.bytes().await }).await {
             Ok(text) => Ok(Some(text)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.describe(&error)),
@@ -154,7 +162,7 @@ impl Bucket {
     pub(crate) async fn write_small_object(&self, name: &str, text: String) -> Result<(), String> {
         let path = self.path(name);
         let data = text.into();
-        repeat(|| self.upload(&path, &data)).await.map_err(|error| self.describe(&error))
+        retry(|| self.upload(&path, &data)).await.map_err(|error| self.describe(&error))
     }
 
     /// Makes one attempt to store an object. `Content-MD5` lets the server reject corrupted data, but servers may
@@ -163,10 +171,11 @@ impl Bucket {
         let digest: [u8; 16] = Md5::digest(data).into();
         let mut headers = HeaderMap::new();
         headers.insert("content-md5", HeaderValue::try_from(BASE64_STANDARD.encode(digest)).expect("it is ASCII"));
-        let client = self.uploads.clone().with_client_options(ClientOptions::new().with_default_headers(headers));
+        let client =
+            self.upload_client_builder.clone().with_client_options(ClientOptions::new().with_default_headers(headers));
         let tag = client.build()?.put(path, data.clone().into()).await?.e_tag.unwrap_or_default();
         if u128::from_str_radix(tag.trim_matches('"'), 16) == Ok(u128::from_be_bytes(digest))
-            || self.objects.get(path).await?.bytes().await? == *data
+            || self.object_client.get(path).await?.bytes().await? == *data
         {
             return Ok(());
         }
@@ -219,10 +228,11 @@ impl Bucket {
         let offset = |block: u32| u64::from(block.min(EXTENT_MAX_BLOCKS)) * STORED_BYTES as u64;
         let path = self.path_of(extent);
         let range = offset(first)..offset(first.saturating_add(count));
-        let stored = repeat(|| self.objects.get_range(&path, range.clone())).await.map_err(|error| match error {
-            object_store::Error::NotFound { .. } => ReadError::Lost(extent),
-            error => ReadError::Failed(self.describe(&error)),
-        })?;
+        let stored =
+            retry(|| self.object_client.get_range(&path, range.clone())).await.map_err(|error| match error {
+                object_store::Error::NotFound { .. } => ReadError::Lost(extent),
+                error => ReadError::Failed(self.describe(&error)),
+            })?;
 
         let mut data = Vec::with_capacity(stored.len());
         for (number, piece) in (first..).zip(stored.chunks(STORED_BYTES)) {
@@ -237,7 +247,7 @@ impl Bucket {
 
     /// Lists all of the file system's extents in the bucket, skipping other objects.
     pub(crate) fn list(&self) -> impl Stream<Item = Result<ExtentId, String>> {
-        self.batches.list(Some(&self.root)).filter_map(|found| {
+        self.batch_client.list(Some(&self.root)).filter_map(|found| {
             let extent = found.map(|found| self.extent_at(&found.location)).map_err(|error| self.describe(&error));
             std::future::ready(extent.transpose())
         })
@@ -247,7 +257,7 @@ impl Bucket {
     pub(crate) async fn delete(&self, extents: &[ExtentId]) -> Result<(), String> {
         let paths: Vec<Path> = extents.iter().map(|extent| self.path_of(*extent)).collect();
         if paths.len() > 1 {
-            let results = self.batches.delete_stream(futures::stream::iter(paths.clone()).map(Ok).boxed());
+            let results = self.batch_client.delete_stream(futures::stream::iter(paths.clone()).map(Ok).boxed());
             if results.all(|result| std::future::ready(result.is_ok())).await {
                 return Ok(());
             }
@@ -259,7 +269,7 @@ impl Bucket {
     }
 
     async fn delete_one(&self, path: &Path) -> Result<(), String> {
-        match repeat(|| self.objects.delete(path)).await {
+        match retry(|| self.object_client.delete(path)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.describe(&error)),
         }
@@ -294,7 +304,7 @@ impl Bucket {
 }
 
 /// Sends a request with retries. The S3 client has separate error kinds for final responses, such as 403 and 404.
-async fn repeat<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn() -> F) -> object_store::Result<T> {
+async fn retry<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn() -> F) -> object_store::Result<T> {
     retry_within(Duration::MAX, request).await
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Copies {
     members: parking_lot::Mutex<Vec<Arc<Slot>>>,
     /// The member that served the last read.
     reads_from: AtomicUsize,
-    reads: Semaphore,
+    read_permits: Semaphore,
     /// The details most recently reported by the primary.
     details: parking_lot::Mutex<Details>,
     bucket: parking_lot::Mutex<Option<(BucketUse, Arc<Bucket>)>>,
@@ -66,7 +66,7 @@ impl Copies {
             link: SlowTraffic::default(),
             members: endpoints.iter().map(Slot::new).collect::<Vec<_>>().into(),
             reads_from: AtomicUsize::new(0),
-            reads: Semaphore::new(READS_MAX),
+            read_permits: Semaphore::new(READS_MAX),
             details: Default::default(),
             bucket: None.into(),
         }
@@ -113,7 +113,7 @@ impl Copies {
 
     /// The bucket, if this extent belongs in it.
     pub(crate) fn bucket_of(&self, extent: ExtentId) -> Option<Arc<Bucket>> {
-        self.bucket.lock().as_ref().filter(|(used, _)| used.has(extent)).map(|(_, bucket)| Arc::clone(bucket))
+        self.bucket.lock().as_ref().filter(|(used, _)| used.contains(extent)).map(|(_, bucket)| Arc::clone(bucket))
     }
 
     /// Checks that the bucket responds, if there is one.
@@ -300,7 +300,7 @@ impl Copies {
     async fn put_to(&self, slot: &Slot, extent: ExtentId, data: &Bytes, limit: Duration) -> Result<CopyId, String> {
         let member = self.member(slot).await?;
         let answer = member.await_response(limit, member.client.put_extent(context(), extent, data.clone())).await;
-        member.refuses.store(matches!(answer, Some(Ok(Err(_)))), Ordering::Relaxed);
+        member.rejects_extents.store(matches!(answer, Some(Ok(Err(_)))), Ordering::Relaxed);
         let answer = answer.ok_or_else(|| format!("{}: {}", slot.endpoint, no_response(limit)));
         match answer.and_then(|answer| answer.map_err(|error| format!("{}: {}", slot.endpoint, describe(&error)))) {
             Ok(Ok((copy, free_bytes))) => {
@@ -318,7 +318,7 @@ impl Copies {
     /// Reads blocks of an extent from the bucket or any member. Returns fewer than `count` blocks if the extent ends
     /// first, and `None` if the blocks are not available.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
-        let _permit = self.reads.acquire().await;
+        let _permit = self.read_permits.acquire().await;
         if let Some(bucket) = self.bucket_of(extent) {
             return bucket.get(extent, first, count).await.inspect_err(|error| bucket.warn(&error.to_string())).ok();
         }

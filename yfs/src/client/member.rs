@@ -33,7 +33,7 @@ pub(crate) struct Member {
     link: SlowTraffic,
     /// Set if the member rejected the last extent, in which case this connection's traffic does not count as progress
     /// on the link.
-    pub(super) refuses: Arc<AtomicBool>,
+    pub(super) rejects_extents: Arc<AtomicBool>,
 }
 
 impl Member {
@@ -76,7 +76,7 @@ impl Member {
             dispatch,
             traffic,
             link: link.clone(),
-            refuses,
+            rejects_extents: refuses,
         }))
     }
 

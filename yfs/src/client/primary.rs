@@ -38,7 +38,7 @@ pub(crate) enum StoreError {
     Outdated(Tried),
     /// The store rejected the request itself.
     #[error("{0}")]
-    Refused(Refusal),
+    Rejected(Refusal),
     #[error("unexpected response from the store's primary; try again, and report this as a bug if it persists")]
     WrongAnswer,
 }
@@ -75,7 +75,7 @@ struct Search {
 }
 
 /// The response to a single attempt at a request.
-type Sent<T> = BoxFuture<'static, Result<Result<T, Refusal>, RpcError>>;
+type ResponseFuture<T> = BoxFuture<'static, Result<Result<T, Refusal>, RpcError>>;
 
 impl StoreClient {
     /// Returns `None` if there are no endpoints.
@@ -124,9 +124,9 @@ impl StoreClient {
 
     /// Executes one command.
     pub(crate) async fn execute(&self, command: &Command) -> Result<Done, StoreError> {
-        let command = Bytes::from(postcard::to_vec(command).map_err(|_| StoreError::Refused(Refusal::TooLarge))?);
+        let command = Bytes::from(postcard::to_vec(command).map_err(|_| StoreError::Rejected(Refusal::TooLarge))?);
         let done = self.execute_all(vec![command]).await?.pop().unwrap_or(Err(Denial::Fenced));
-        done.map_err(|denial| StoreError::Refused(Refusal::Denied(denial)))
+        done.map_err(|denial| StoreError::Rejected(Refusal::Denied(denial)))
     }
 
     /// Executes encoded commands in order.
@@ -148,7 +148,7 @@ impl StoreClient {
         };
         match self.call_with_responder(ANSWER_TIMEOUT, ask).await?.0.pop() {
             Some(Ok(Done::Executed(count))) => Ok(count),
-            Some(Err(denial @ Denial::Impossible(_))) => Err(StoreError::Refused(Refusal::Denied(denial))),
+            Some(Err(denial @ Denial::Impossible(_))) => Err(StoreError::Rejected(Refusal::Denied(denial))),
             _ => Err(StoreError::WrongAnswer),
         }
     }
@@ -198,7 +198,7 @@ impl StoreClient {
     /// Sends a request, retrying until it gets a response.
     async fn call<T: Send + 'static>(
         &self,
-        request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
+        request: impl Fn(StoreServiceClient, Context) -> ResponseFuture<T> + Send,
     ) -> Result<T, StoreError> {
         Ok(self.call_with_responder(ANSWER_TIMEOUT, request).await?.0)
     }
@@ -210,12 +210,12 @@ impl StoreClient {
     async fn call_with_responder<T: Send + 'static>(
         &self,
         mut answer_timeout: Duration,
-        request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
+        request: impl Fn(StoreServiceClient, Context) -> ResponseFuture<T> + Send,
     ) -> Result<(T, Arc<Member>), StoreError> {
         let began = Instant::now();
         loop {
             let member = self.member(began).await?;
-            let sent: Sent<T> = if self.is_retry_on_slow_link() {
+            let sent: ResponseFuture<T> = if self.is_retry_on_slow_link() {
                 // Resending a slow request to a member that keeps rejecting it would count as progress, and hide an
                 // outage.
                 send_after_probe(member.client.clone(), request(member.client.clone(), context()))
@@ -233,7 +233,7 @@ impl StoreClient {
                 // These rejections are final. After any other failure, the search for the primary continues.
                 Some(Ok(Err(refusal @ (Refusal::Denied(_) | Refusal::TooLarge)))) => {
                     *self.silent_since.lock() = None;
-                    return Err(StoreError::Refused(refusal));
+                    return Err(StoreError::Rejected(refusal));
                 }
                 Some(Ok(Err(Refusal::NotPrimary { hint }))) => ("not the primary".into(), hint),
                 Some(Ok(Err(refusal))) => (refusal.to_string(), None),
@@ -311,7 +311,7 @@ fn probe() -> Vec<Bytes> {
 }
 
 /// Sends a request only if the member accepts a probe. Otherwise, returns the probe's rejection.
-fn send_after_probe<T: Send + 'static>(client: StoreServiceClient, request: Sent<T>) -> Sent<T> {
+fn send_after_probe<T: Send + 'static>(client: StoreServiceClient, request: ResponseFuture<T>) -> ResponseFuture<T> {
     let probe = probe();
     async move {
         match client.execute(context(), probe).await? {

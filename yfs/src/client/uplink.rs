@@ -34,16 +34,16 @@ struct State {
     /// Total size of all successful uploads.
     confirmed_bytes: u64,
     /// The link's speed during the last upload, in bytes per second, if that upload succeeded.
-    rate: Option<f64>,
+    bytes_per_second: Option<f64>,
 }
 
 /// One upload attempt, which occupies the link until it is dropped.
 pub(super) struct Upload<'a> {
     uplink: &'a Uplink,
     bytes: u64,
-    began: Instant,
+    started_at: Instant,
     /// The value of [`State::confirmed_bytes`] when the attempt started.
-    confirmed_before: u64,
+    confirmed_bytes_at_start: u64,
 }
 
 impl Uplink {
@@ -55,18 +55,18 @@ impl Uplink {
         }
         let mut state = self.state.lock();
         state.running_bytes += bytes;
-        Upload { uplink: self, bytes, began: Instant::now(), confirmed_before: state.confirmed_bytes }
+        Upload { uplink: self, bytes, started_at: Instant::now(), confirmed_bytes_at_start: state.confirmed_bytes }
     }
 
     /// Whether the last upload succeeded.
     pub(super) fn last_upload_succeeded(&self) -> bool {
-        self.state.lock().rate.is_some()
+        self.state.lock().bytes_per_second.is_some()
     }
 
     /// Upper bound on how long the uploads in flight should take to leave all buffers.
     pub(super) fn drain_time(&self) -> Duration {
         let state = self.state.lock();
-        let seconds = TOLERANCE * state.running_bytes as f64 / state.rate.unwrap_or(DEFAULT_RATE);
+        let seconds = TOLERANCE * state.running_bytes as f64 / state.bytes_per_second.unwrap_or(DEFAULT_RATE);
         Duration::from_secs_f64(seconds.min(DRAIN_MAX.as_secs_f64()))
     }
 }
@@ -74,7 +74,7 @@ impl Uplink {
 impl State {
     fn is_full(&self) -> bool {
         self.running_bytes as f64
-            >= WINDOW_MIN_BYTES.max(self.rate.unwrap_or(DEFAULT_RATE) * TARGET_DRAIN_TIME.as_secs_f64())
+            >= WINDOW_MIN_BYTES.max(self.bytes_per_second.unwrap_or(DEFAULT_RATE) * TARGET_DRAIN_TIME.as_secs_f64())
     }
 }
 
@@ -83,8 +83,8 @@ impl Upload<'_> {
     pub(super) fn end(self, has_succeeded: bool) {
         let mut state = self.uplink.state.lock();
         state.confirmed_bytes += if has_succeeded { self.bytes } else { 0 };
-        let bytes = state.confirmed_bytes - self.confirmed_before;
-        state.rate = has_succeeded.then(|| bytes as f64 / self.began.elapsed().as_secs_f64());
+        let bytes = state.confirmed_bytes - self.confirmed_bytes_at_start;
+        state.bytes_per_second = has_succeeded.then(|| bytes as f64 / self.started_at.elapsed().as_secs_f64());
     }
 }
 

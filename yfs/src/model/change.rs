@@ -159,7 +159,7 @@ pub(crate) enum Command {
     /// Removes the mounts that belong to a lock service session. The store rejects any further changes from them.
     Remove {
         /// The lock service's cluster id.
-        locks: u128,
+        lock_cluster: u128,
         session: u64,
     },
     /// Moves the state into a database on each member, unless the store already has one. The commands below only exist
@@ -198,7 +198,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// A no-op, because no session has this number. All versions support it.
-    pub(crate) const NOTHING: Command = Command::Remove { locks: 0, session: 0 };
+    pub(crate) const NOTHING: Command = Command::Remove { lock_cluster: 0, session: 0 };
 }
 
 /// A bucket's location. Keys are never part of the replicated state.
@@ -221,7 +221,7 @@ pub(crate) struct BucketUse {
 }
 
 impl BucketUse {
-    pub(crate) fn has(&self, extent: ExtentId) -> bool {
+    pub(crate) fn contains(&self, extent: ExtentId) -> bool {
         extent.mount >= self.first_mount
     }
 }
@@ -236,7 +236,7 @@ impl fmt::Display for BucketAddress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Join {
     /// The lock service's cluster id.
-    pub(crate) locks: u128,
+    pub(crate) lock_cluster: u128,
     /// The mount's session with the lock service.
     pub(crate) session: u64,
     /// The mount's location, for display only.
@@ -258,9 +258,9 @@ pub(crate) struct Place {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SpaceUsed {
     /// Space in each member's memory.
-    pub(crate) memory: u64,
+    pub(crate) memory_bytes: u64,
     /// Space in extents, and in the database if the store has one.
-    pub(crate) disk: u64,
+    pub(crate) disk_bytes: u64,
 }
 
 /// The result of a command.

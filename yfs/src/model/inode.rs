@@ -46,11 +46,11 @@ pub(crate) struct Inode {
     pub(crate) size: u64,
     pub(crate) device: u32,
     /// Access time. It only changes if an application sets it, not when the file is read.
-    pub(crate) accessed: Time,
+    pub(crate) accessed_at: Time,
     /// When the content last changed.
-    pub(crate) modified: Time,
+    pub(crate) modified_at: Time,
     /// When the inode last changed.
-    pub(crate) changed: Time,
+    pub(crate) changed_at: Time,
     /// Type-specific fields.
     pub(crate) extra: Extra,
 }
@@ -67,7 +67,7 @@ pub(crate) enum Extra {
         /// Number of entries.
         entries: u64,
         /// Listing position for the next new entry.
-        next_place: u64,
+        next_position: u64,
     },
     /// The target of a symbolic link.
     Link(Bytes),
@@ -81,7 +81,7 @@ pub(crate) struct Entry {
     pub(crate) kind: u32,
     /// Position in the directory listing. It never changes while the name exists, so an application can continue a
     /// listing while entries are being added and removed.
-    pub(crate) place: u64,
+    pub(crate) position: u64,
 }
 
 impl Inode {
@@ -94,10 +94,10 @@ impl Inode {
             links: 2,
             size: 0,
             device: 0,
-            accessed: time,
-            modified: time,
-            changed: time,
-            extra: Extra::Directory { parent: Ino::ROOT, entries: 0, next_place: 1 },
+            accessed_at: time,
+            modified_at: time,
+            changed_at: time,
+            extra: Extra::Directory { parent: Ino::ROOT, entries: 0, next_position: 1 },
         }
     }
 

@@ -23,17 +23,17 @@ impl Paths {
     }
 
     /// The inodes that last had this name. There are several if the file was replaced.
-    pub(crate) fn named(&self, dir: Ino, name: &[u8]) -> Vec<Ino> {
+    pub(crate) fn inodes_named(&self, dir: Ino, name: &[u8]) -> Vec<Ino> {
         self.0.iter().filter(|(_, entry)| entry.0 == dir && entry.1 == name).map(|(ino, _)| *ino).collect()
     }
 
     /// The path of a name in a directory.
     pub(crate) fn of_entry(&self, dir: Ino, name: &Name) -> String {
-        format!("{}/{}", self.of(dir).trim_end_matches('/'), one_line(name))
+        format!("{}/{}", self.path_of(dir).trim_end_matches('/'), one_line(name))
     }
 
     /// The path from the root, as a single line. It starts with an inode number if a name is missing.
-    pub(crate) fn of(&self, mut ino: Ino) -> String {
+    pub(crate) fn path_of(&self, mut ino: Ino) -> String {
         let mut path = String::new();
         // The bound guards against cycles.
         for _ in 0..self.0.len() {

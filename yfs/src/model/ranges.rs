@@ -120,7 +120,7 @@ impl Ranges {
     }
 
     /// The locks that requests are waiting for, even though no lock or earlier waiter is in their way.
-    pub(crate) fn unclaimed(&self) -> impl Iterator<Item = RangeLock> {
+    pub(crate) fn awaited_free_locks(&self) -> impl Iterator<Item = RangeLock> {
         let is_free = move |wanted: &RangeLock| self.conflict(wanted).is_none();
         let is_first =
             move |wanted: &RangeLock| !self.waits_before(wanted, Some(wanted.to_wait())).any(|it| is_free(&it));
@@ -128,7 +128,7 @@ impl Ranges {
     }
 
     /// Whether an owner holds any lock.
-    pub(crate) fn lists(&self, owner: Owner) -> bool {
+    pub(crate) fn has_owner(&self, owner: Owner) -> bool {
         self.0.iter().any(|lock| lock.owner == owner)
     }
 
@@ -158,7 +158,7 @@ impl Ranges {
     /// Returns the list with these owners' locks transferred from an ended mount to its next session. Returns `None` if
     /// none of them is listed, for example because another mount has removed them (Y14).
     pub(crate) fn with_locks_adopted(&self, owners: &[Owner], mount: MountId) -> Option<Ranges> {
-        let is_listed = owners.iter().any(|owner| self.lists(*owner));
+        let is_listed = owners.iter().any(|owner| self.has_owner(*owner));
         let mut ranges = self.clone();
         for lock in ranges.0.iter_mut().filter(|lock| owners.contains(&lock.owner)) {
             lock.owner.mount = mount;

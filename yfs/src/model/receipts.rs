@@ -30,9 +30,9 @@ type Call = ClientMessage<StoreServiceRequest>;
 type Answer = Response<StoreServiceResponse>;
 
 /// A member's transport, which sends receipts.
-pub(crate) fn member_transport(connection: Connection) -> Watched<Call, Answer> {
+pub(crate) fn member_transport(connection: Connection) -> ProgressTransport<Call, Answer> {
     let message = || Err(ServerError::new(io::ErrorKind::WouldBlock, String::new()));
-    Watched::new(connection, move || Some(Response { request_id: RECEIPT, message: message() }))
+    ProgressTransport::new(connection, move || Some(Response { request_id: RECEIPT, message: message() }))
 }
 
 /// A client's transport, which calls `on_progress` whenever part of a slow request or response has arrived.
@@ -45,7 +45,7 @@ pub(crate) fn client_transport(
         on_progress();
         None
     };
-    Watched::<Answer, Call>::new(connection, on_slow).inspect_ok(move |answer| {
+    ProgressTransport::<Answer, Call>::new(connection, on_slow).inspect_ok(move |answer| {
         if answer.request_id == RECEIPT {
             on_receipt();
         }
@@ -53,24 +53,24 @@ pub(crate) fn client_transport(
 }
 
 /// A transport that detects slowly arriving messages.
-pub(crate) struct Watched<In, Out> {
-    transport: tarpc::serde_transport::Transport<Counted, In, Out, Postcard<In, Out>>,
+pub(crate) struct ProgressTransport<In, Out> {
+    transport: tarpc::serde_transport::Transport<CountingConnection, In, Out, Postcard<In, Out>>,
     /// When the incomplete message started to arrive, or when its progress was last reported.
     partial_since: Option<Instant>,
     /// Called on each progress report. It may return a message to send to the peer.
     on_slow: Box<dyn Fn() -> Option<Out> + Send>,
 }
 
-impl<In: DeserializeOwned, Out: Serialize> Watched<In, Out> {
+impl<In: DeserializeOwned, Out: Serialize> ProgressTransport<In, Out> {
     fn new(connection: Connection, on_slow: impl Fn() -> Option<Out> + Send + 'static) -> Self {
         let framing = LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME_BYTES).new_codec();
-        let framed = Framed::new(Counted { connection, reads: 0 }, framing);
+        let framed = Framed::new(CountingConnection { connection, reads: 0 }, framing);
         let transport = tarpc::serde_transport::new(framed, Postcard::default());
-        Watched { transport, partial_since: None, on_slow: Box::new(on_slow) }
+        ProgressTransport { transport, partial_since: None, on_slow: Box::new(on_slow) }
     }
 }
 
-impl<In: DeserializeOwned, Out: Serialize> Stream for Watched<In, Out> {
+impl<In: DeserializeOwned, Out: Serialize> Stream for ProgressTransport<In, Out> {
     type Item = io::Result<In>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -92,7 +92,7 @@ impl<In: DeserializeOwned, Out: Serialize> Stream for Watched<In, Out> {
     }
 }
 
-impl<In, Out: Serialize> Sink<Out> for Watched<In, Out> {
+impl<In, Out: Serialize> Sink<Out> for ProgressTransport<In, Out> {
     type Error = io::Error;
 
     fn poll_ready(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -112,13 +112,13 @@ impl<In, Out: Serialize> Sink<Out> for Watched<In, Out> {
     }
 }
 
-struct Counted {
+struct CountingConnection {
     connection: Connection,
     /// Number of reads that have returned data.
     reads: u64,
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for CountingConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -131,7 +131,7 @@ impl AsyncRead for Counted {
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for CountingConnection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.connection).poll_write(context, bytes)
     }

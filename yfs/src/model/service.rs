@@ -134,11 +134,11 @@ pub(crate) struct Fetch {
     pub(crate) mount: MountId,
     /// The locks under which it is reading.
     pub(crate) locks: Vec<(Ino, Token)>,
-    pub(crate) asks: Vec<Ask>,
+    pub(crate) queries: Vec<Query>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum Query {
     /// An inode with its extended attributes.
     Inode(Ino),
     /// A single directory entry.
@@ -191,7 +191,7 @@ pub(crate) enum Block {
 
 impl Block {
     /// The extent that the block's bytes come from, and its index there.
-    pub(crate) fn place(&self) -> Option<(ExtentId, u32)> {
+    pub(crate) fn extent_location(&self) -> Option<(ExtentId, u32)> {
         match *self {
             Block::Here(_) => None,
             Block::In(extent, index) | Block::Patched(Patched { extent, index, .. }) => Some((extent, index)),
@@ -240,9 +240,9 @@ pub(crate) struct StoreStatus {
     pub(crate) is_serving: bool,
     /// Space that the file system uses.
     pub(crate) used: SpaceUsed,
-    pub(crate) members: u64,
+    pub(crate) member_count: u64,
     /// The id of the lock cluster that the mounts use.
-    pub(crate) locks: u128,
+    pub(crate) lock_cluster: u128,
     /// Number of extents that the member should have but has not copied yet, or `None` if it does not know.
     pub(crate) missing_extents: Option<u64>,
     /// Free space for extents in bytes.

@@ -28,8 +28,8 @@ pub(crate) struct NewAttributes {
     pub(crate) uid: Option<u32>,
     pub(crate) gid: Option<u32>,
     pub(crate) size: Option<u64>,
-    pub(crate) accessed: Option<NewTime>,
-    pub(crate) modified: Option<NewTime>,
+    pub(crate) accessed_at: Option<NewTime>,
+    pub(crate) modified_at: Option<NewTime>,
 }
 
 impl NewTime {
@@ -44,7 +44,7 @@ impl NewTime {
 impl NewAttributes {
     /// Applies the attributes that are set to an inode, whose `changed` must already be this operation's time.
     fn apply_to(self, inode: &mut Inode, caller: Caller) {
-        let now = inode.changed;
+        let now = inode.changed_at;
         // Changing the size or owner can clear the set-group-id bit. That depends on the old group, so do it first.
         if self.size.is_some() || self.uid.is_some() || self.gid.is_some() {
             inode.mode = caller.mode_after_change(inode);
@@ -52,18 +52,18 @@ impl NewAttributes {
 
         if let Some(size) = self.size {
             inode.size = size;
-            inode.modified = now;
+            inode.modified_at = now;
         }
         if let Some(permissions) = self.permissions {
             inode.mode = (inode.mode & !PERMISSIONS) | (permissions & PERMISSIONS);
         }
         inode.uid = self.uid.unwrap_or(inode.uid);
         inode.gid = self.gid.unwrap_or(inode.gid);
-        if let Some(time) = self.accessed {
-            inode.accessed = time.resolve(now);
+        if let Some(time) = self.accessed_at {
+            inode.accessed_at = time.resolve(now);
         }
-        if let Some(time) = self.modified {
-            inode.modified = time.resolve(now);
+        if let Some(time) = self.modified_at {
+            inode.modified_at = time.resolve(now);
         }
     }
 }
@@ -86,7 +86,7 @@ impl Session {
     }
 
     /// Returns an inode's state for the kernel, and how long the kernel may cache it.
-    pub(crate) async fn lend(&self, ino: Ino, reference: Reference) -> Result<Attributes, Errno> {
+    pub(crate) async fn attributes_for_kernel(&self, ino: Ino, reference: Reference) -> Result<Attributes, Errno> {
         self.pages.wait_until_dropped(ino).await;
         let held = self.hold(ino, Mode::Shared).await?;
         let inode = held.inode();
@@ -98,7 +98,7 @@ impl Session {
 
     /// Changes attributes, and returns the new state.
     pub(crate) async fn set_attributes(&self, ino: Ino, new: NewAttributes, caller: Caller) -> Result<Inode, Errno> {
-        self.log.room().await?;
+        self.log.wait_for_room().await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
         if let Some(size) = new.size {
             match held.cache().inode.kind() {
@@ -158,7 +158,7 @@ impl Session {
 
         // The mount's log holds the changes that the store does not have yet. The edit below appends to that log and
         // cannot wait, so wait for room first.
-        self.log.room().await?;
+        self.log.wait_for_room().await?;
         // Removing an attribute frees space, so it must work even if the store is full.
         if value.is_some() {
             self.check_space()?;

@@ -27,7 +27,7 @@ pub(super) struct Backlog {
 /// A measurement in progress.
 #[derive(Debug)]
 struct Sample {
-    began: Instant,
+    started_at: Instant,
     /// Size of the log when the measurement started.
     log_bytes: usize,
     confirmed_bytes: usize,
@@ -40,7 +40,7 @@ impl Backlog {
 
     /// Called when the mount starts or continues writing a log of this size.
     pub(super) fn on_writing(&mut self, now: Instant, log_bytes: usize) {
-        self.sample.get_or_insert(Sample { began: now, log_bytes, confirmed_bytes: 0 });
+        self.sample.get_or_insert(Sample { started_at: now, log_bytes, confirmed_bytes: 0 });
     }
 
     /// Called when the store has confirmed this many bytes. `idle_for` is the time since the link was last seen to be
@@ -49,7 +49,7 @@ impl Backlog {
         let Some(sample) = &mut self.sample else { return };
         sample.confirmed_bytes += bytes;
         let bytes = sample.confirmed_bytes;
-        let time = now - sample.began;
+        let time = now - sample.started_at;
         if bytes < sample.log_bytes && time < DRAIN_TIME {
             return;
         }

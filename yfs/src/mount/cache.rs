@@ -46,19 +46,19 @@ pub(crate) struct Entries {
     /// `None` for names that do not exist.
     by_name: BTreeMap<Name, Option<Entry>>,
     /// The names in listing order.
-    by_place: BTreeMap<u64, Name>,
-    missed: LastMiss,
+    by_position: BTreeMap<u64, Name>,
+    last_miss: LastMiss,
 }
 
 /// The last entry whose inode was needed but not cached.
 #[derive(Debug, Default)]
 struct LastMiss {
     name: Name,
-    place: u64,
+    position: u64,
     /// Number of sequential misses, up to and including this one.
-    in_order: u32,
+    sequential_misses: u32,
     /// Whether those misses follow listing order rather than name order.
-    follows_places: bool,
+    follows_listing_order: bool,
 }
 
 /// Number of patches after which a mount replaces the whole block. The store decodes all of a block's patches for each
@@ -79,9 +79,9 @@ pub(crate) struct Blocks {
     patches: BTreeMap<u32, Patches>,
     /// How many times all blocks have been dropped. If this changes while a request to the store is in flight, the
     /// response may be older than the dropped blocks.
-    pub(crate) forgotten: u64,
+    pub(crate) generation: u64,
     /// Number of blocks to load next for an application that is reading sequentially.
-    pub(super) ahead: u32,
+    pub(super) read_ahead_blocks: u32,
     /// Whether the last cache cleanup failed to drop the blocks.
     pub(super) are_overdue: bool,
 }
@@ -142,8 +142,8 @@ impl Cache {
 
     /// Drops all cached blocks. The store must already have them.
     pub(crate) fn forget_blocks(&mut self) {
-        let forgotten = self.blocks.forgotten + 1;
-        self.blocks = Blocks { unknown_below: self.inode.size, forgotten, ..Blocks::default() };
+        let forgotten = self.blocks.generation + 1;
+        self.blocks = Blocks { unknown_below: self.inode.size, generation: forgotten, ..Blocks::default() };
     }
 }
 
@@ -158,7 +158,7 @@ impl Entries {
 
     pub(crate) fn set(&mut self, name: Name, entry: Option<Entry>) {
         if let Some(entry) = entry {
-            self.by_place.insert(entry.place, name.clone());
+            self.by_position.insert(entry.position, name.clone());
         }
         let before = if entry.is_none() && self.is_complete {
             self.by_name.remove(&name)
@@ -166,33 +166,33 @@ impl Entries {
             self.by_name.insert(name, entry)
         };
         if let Some(Some(before)) = before
-            && entry.is_none_or(|entry| entry.place != before.place)
+            && entry.is_none_or(|entry| entry.position != before.position)
         {
-            self.by_place.remove(&before.place);
+            self.by_position.remove(&before.position);
         }
     }
 
     /// Whether an application is reading the directory in order, and will probably need entries that are not cached.
     pub(crate) fn needs_more(&self) -> bool {
-        self.missed.in_order >= 2 && !self.is_complete
+        self.last_miss.sequential_misses >= 2 && !self.is_complete
     }
 
     /// Records that this entry's inode is needed but not cached. If an application is reading the directory in name or
     /// listing order, returns the inodes that it will probably need next. Returns nothing for the first two sequential
     /// misses.
     pub(crate) fn inodes_to_prefetch(&mut self, name: &Name) -> Vec<Ino> {
-        let Some(Some(Entry { place, .. })) = self.by_name.get(name).copied() else { return Vec::new() };
+        let Some(Some(Entry { position: place, .. })) = self.by_name.get(name).copied() else { return Vec::new() };
         // A removal misses on the same inode twice: once for the lookup, and once for the exclusive lock.
-        if self.missed.name != name {
+        if self.last_miss.name != name {
             self.note_miss(name, place);
         }
-        if self.missed.in_order <= 2 {
+        if self.last_miss.sequential_misses <= 2 {
             return Vec::new();
         }
 
         // The count starts at 32, and doubles with each further sequential miss.
-        let count = (4 << self.missed.in_order.min(6)).min(PREFETCH_MAX);
-        if self.missed.follows_places {
+        let count = (4 << self.last_miss.sequential_misses.min(6)).min(PREFETCH_MAX);
+        if self.last_miss.follows_listing_order {
             self.after(place).take(count).map(|(_, entry)| entry.ino).collect()
         } else {
             self.after_name(name).take(count).map(|(_, entry)| entry.ino).collect()
@@ -203,19 +203,24 @@ impl Entries {
     fn note_miss(&mut self, name: &Name, place: u64) {
         // Prefetched inodes cause no misses, so the next sequential miss can be that far away.
         let distance_max = PREFETCH_MAX + GAP_MAX;
-        let last = &self.missed;
+        let last = &self.last_miss;
         let skipped_by_name = self.after_name(&last.name).take(distance_max).position(|(next, _)| next == name);
-        let skipped_by_place = self.after(last.place).take(distance_max).position(|(next, _)| next == name);
+        let skipped_by_place = self.after(last.position).take(distance_max).position(|(next, _)| next == name);
 
         let is_in_order = skipped_by_name.is_some() || skipped_by_place.is_some();
-        let in_order = if is_in_order { last.in_order.saturating_add(1) } else { 1 };
+        let in_order = if is_in_order { last.sequential_misses.saturating_add(1) } else { 1 };
         let follows_places = match (skipped_by_place, skipped_by_name) {
             // Both orders can match for a few entries. The right one is the one that skips fewer.
             (Some(by_place), Some(by_name)) => by_place <= by_name,
             (Some(_), None) => true,
             (None, _) => false,
         };
-        self.missed = LastMiss { name: name.clone(), place, in_order, follows_places };
+        self.last_miss = LastMiss {
+            name: name.clone(),
+            position: place,
+            sequential_misses: in_order,
+            follows_listing_order: follows_places,
+        };
     }
 
     fn after_name(&self, name: &Name) -> impl Iterator<Item = (&Name, Entry)> {
@@ -246,7 +251,7 @@ impl Entries {
 
     /// The entries after a position, in listing order.
     pub(crate) fn after(&self, place: u64) -> impl Iterator<Item = (&Name, Entry)> {
-        let names = self.by_place.range(place.saturating_add(1)..).map(|(_, name)| name);
+        let names = self.by_position.range(place.saturating_add(1)..).map(|(_, name)| name);
         names.filter_map(|name| Some((name, (*self.by_name.get(name)?)?)))
     }
 }
@@ -428,7 +433,7 @@ mod tests {
     #[test]
     fn a_late_page_of_a_directory_does_not_bring_a_removed_name_back() {
         let name = |text: &str| Name::copy_from_slice(text.as_bytes());
-        let entry = |place| Entry { ino: Ino(place), kind: 0, place };
+        let entry = |place| Entry { ino: Ino(place), kind: 0, position: place };
         let mut entries = Entries::default();
         entries.add(vec![(name("a"), entry(1))], false);
         entries.set(name("b"), None);
@@ -442,7 +447,7 @@ mod tests {
     #[test]
     fn inodes_are_prefetched_in_name_order_or_listing_order() {
         let name = |number: u64| Name::from(format!("{number}"));
-        let all = (0..2000).map(|number| (name(number), Entry { ino: Ino(number), kind: 0, place: number + 1 }));
+        let all = (0..2000).map(|number| (name(number), Entry { ino: Ino(number), kind: 0, position: number + 1 }));
         let mut sorted: Vec<(Name, Entry)> = all.collect();
         sorted.sort_by(|one, other| one.0.cmp(&other.0));
         let in_places = |position: usize| position as u64;

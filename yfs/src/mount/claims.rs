@@ -180,7 +180,7 @@ impl Session {
         let paths = self.losses.paths.lock();
         let Some((dir, name)) = paths.entry(coordination_file) else { return };
         let Some(database) = database_name(name) else { return };
-        let files = paths.named(dir, database);
+        let files = paths.inodes_named(dir, database);
         drop(paths);
         for ino in files {
             self.handles.fail_all(ino);
@@ -216,7 +216,7 @@ impl Session {
     /// Logs why a request is rejected, and returns its error. Given `EACCES` or `EROFS`, LMDB would read without
     /// locking.
     fn reject(&self, ino: Ino) -> Errno {
-        let path = self.losses.paths.lock().of(ino);
+        let path = self.losses.paths.lock().path_of(ino);
         tracing::error!(
             "{path} is in use on another mount; SQLite in WAL mode, LMDB, Berkeley DB and TDB work on only one mount \
              at a time, so close the database there first"

@@ -10,7 +10,7 @@ use super::edit::Edit;
 use super::held::{Held, INTERRUPTED};
 use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
-use crate::model::service::{Ask, StoreAnswer};
+use crate::model::service::{Query, StoreAnswer};
 
 /// Size of one step, which is usually about a thousand extents.
 const STEP_BYTES: u64 = 1 << 30;
@@ -54,7 +54,7 @@ impl Session {
             edit.clear(held, start, clear_to);
             edit.update(held, |inode| {
                 // `update` has set `changed` to the current time.
-                inode.modified = inode.changed;
+                inode.modified_at = inode.changed_at;
                 if how == Clearing::Truncate {
                     inode.size = start;
                 }
@@ -75,7 +75,7 @@ impl Session {
         let mut next = from.saturating_add(STEP_BYTES);
         // A store without a database has few blocks, and may not support this query.
         while next < end && self.copies.has_database() {
-            let ask = Ask::Seek { ino: held.ino(), from: block_of(next), wants_data: true };
+            let ask = Query::Seek { ino: held.ino(), from: block_of(next), wants_data: true };
             let start = match self.fetch_stored(held, ask).await? {
                 StoreAnswer::Sought(Some(block)) => start_of(block),
                 StoreAnswer::Sought(None) => break,

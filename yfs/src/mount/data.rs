@@ -122,7 +122,7 @@ impl Session {
             let record_end = in_record.last().map_or(0, Piece::end);
             edit.update(&held, |inode| {
                 inode.size = inode.size.max(record_end);
-                inode.modified = inode.changed;
+                inode.modified_at = inode.changed_at;
                 if let Writer::Ordinary(caller) = writer {
                     inode.mode = caller.mode_after_write(inode);
                 }
@@ -162,7 +162,7 @@ impl Session {
                 self.losses.check_write_back()?;
                 self.log.wait_for_record_room().await?;
             } else {
-                self.log.room().await?;
+                self.log.wait_for_room().await?;
             }
             self.check_space()?;
             let held = self.hold_data(ino, Mode::Exclusive).await?;
@@ -223,9 +223,9 @@ impl Session {
 
     /// Reserves or clears a range of a file. Reserving only checks the free space and extends the file, because the
     /// store does not set space aside for individual files.
-    pub(crate) async fn allocate(&self, ino: Ino, from: u64, length: u64, how: Allocate) -> Result<(), Errno> {
+    pub(crate) async fn allocate(&self, ino: Ino, from: u64, length: u64, how: AllocateOptions) -> Result<(), Errno> {
         // The edit below appends a record to the mount's log and cannot wait, so wait for room first.
-        self.log.room().await?;
+        self.log.wait_for_room().await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
         if held.cache().inode.kind() != FileType::RegularFile {
             // fallocate(2) specifies this error.
@@ -266,7 +266,7 @@ impl Session {
         }
         edit.update(&held, |inode| {
             // `update` has set `changed` to the current time.
-            inode.modified = inode.changed;
+            inode.modified_at = inode.changed_at;
             // An unprivileged caller outside the file's group clears the set-group-id bit.
             inode.mode = how.caller.mode_after_change(inode);
             if !how.keeps_size {
@@ -329,7 +329,7 @@ fn copy_blocks(held: &Held, offset: u64, end: u64) -> Option<Vec<u8>> {
 
 /// What `fallocate` does to a range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Allocate {
+pub(crate) struct AllocateOptions {
     /// Whether the range is zeroed.
     pub(crate) clears: bool,
     /// Whether the file is kept from growing.

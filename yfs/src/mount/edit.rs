@@ -40,7 +40,7 @@ impl<'a> Edit<'a> {
     /// Changes an inode. Its change time is updated before `change` is called.
     pub(crate) fn update(&mut self, held: &Held, change: impl FnOnce(&mut Inode)) {
         let mut cache = held.cache();
-        cache.inode.changed = Time::after(cache.inode.changed);
+        cache.inode.changed_at = Time::after(cache.inode.changed_at);
         change(&mut cache.inode);
         if cache.inode.size == 0 {
             cache.filled = Filled::All;
@@ -56,19 +56,19 @@ impl<'a> Edit<'a> {
         let is_directory = child.cache().inode.is_directory();
         let mut place = 0;
         self.update_directory(dir, |inode| {
-            if let Extra::Directory { entries, next_place, .. } = &mut inode.extra {
+            if let Extra::Directory { entries, next_position: next_place, .. } = &mut inode.extra {
                 place = free_place.unwrap_or(*next_place);
                 *next_place += u64::from(free_place.is_none());
                 *entries += 1;
             }
             inode.links += u32::from(is_directory);
         });
-        self.set_entry(dir, name, Some(Entry { ino, kind, place }));
+        self.set_entry(dir, name, Some(Entry { ino, kind, position: place }));
     }
 
     /// Removes a directory entry, and returns its position.
     pub(crate) fn remove_entry(&mut self, dir: &Held, name: &Name, child: &Held) -> Option<u64> {
-        let place = dir.cache().entries.get(name).flatten().map(|entry| entry.place);
+        let place = dir.cache().entries.get(name).flatten().map(|entry| entry.position);
         let is_directory = child.cache().inode.is_directory();
         self.update_directory(dir, |inode| {
             if let Extra::Directory { entries, .. } = &mut inode.extra {
@@ -159,7 +159,7 @@ impl<'a> Edit<'a> {
 
     fn update_directory(&mut self, dir: &Held, change: impl FnOnce(&mut Inode)) {
         self.update(dir, |inode| {
-            inode.modified = inode.changed;
+            inode.modified_at = inode.changed_at;
             change(inode);
         });
     }

@@ -34,7 +34,7 @@ use crate::model::change::MountId;
 use crate::model::inode::Ino;
 use crate::model::limits::{RANGES_MAX, WAITS_MAX};
 use crate::model::ranges::{Kind, Owner, RangeLock, Ranges};
-use crate::model::service::{Ask, StoreAnswer};
+use crate::model::service::{Query, StoreAnswer};
 
 /// Delay before retrying a locked range. It doubles up to the maximum.
 const RETRY_MIN: Duration = Duration::from_millis(2);
@@ -99,7 +99,7 @@ impl Owners {
     }
 
     /// Returns a file's lock owners, and whether any of them has held a write lock.
-    pub(super) fn of(&self, ino: Ino) -> (Vec<Owner>, bool) {
+    pub(super) fn owners_of(&self, ino: Ino) -> (Vec<Owner>, bool) {
         let locals = || self.by_file.get(&ino).into_iter().flatten();
         (locals().map(|local| local.owner).collect(), locals().any(|local| local.is_writer))
     }
@@ -287,7 +287,7 @@ impl Session {
     /// Makes the handles that have locks on a file fail. Locks that the `adopter` session has reclaimed still exclude
     /// other owners, and the mount forgets the rest.
     pub(super) fn end_file_locks(&self, ino: Ino, adopter: Option<MountId>) {
-        let path = self.losses.paths.lock().of(ino);
+        let path = self.losses.paths.lock().path_of(ino);
         let is_lost = |local: &LocalOwner| Some(local.owner.mount) != adopter;
         // No new job can find an unlinked file, so its lock does not keep any out.
         let has_name = !self.open_files.is_unlinked(ino);
@@ -345,11 +345,13 @@ impl Session {
     pub(super) fn adopt_locks(&self, held: &Held) -> Result<bool, Errno> {
         let mut owners = self.lock_owners.lock();
         let found = held.cache().ranges.clone();
-        let Some(ranges) = found.with_locks_adopted(&owners.of(held.ino()).0, self.mount) else { return Ok(false) };
+        let Some(ranges) = found.with_locks_adopted(&owners.owners_of(held.ino()).0, self.mount) else {
+            return Ok(false);
+        };
         self.set_ranges(held, ranges)?;
         let mut has_all = true;
         for local in owners.on_file(held.ino()) {
-            if found.lists(local.owner) {
+            if found.has_owner(local.owner) {
                 local.owner.mount = self.mount;
             } else {
                 has_all = false;
@@ -452,7 +454,7 @@ impl Session {
         }
         self.set_ranges(held, ranges.clone())?;
 
-        locals.take(held.ino(), |local| owners.contains(&local.owner) && !ranges.lists(local.owner));
+        locals.take(held.ino(), |local| owners.contains(&local.owner) && !ranges.has_owner(local.owner));
         for local in locals.on_file(held.ino()) {
             local.has_write_lock = ranges.has_write_lock(local.owner);
         }
@@ -506,9 +508,15 @@ impl Session {
 
     /// Removes the waits of a mount that is not taking its turn. A waiter that comes back rejoins the list.
     fn forget_absent_waiters(&self, held: &Held) -> Result<(), Errno> {
-        let mut seen = held.unclaimed();
+        let mut seen = held.awaited_free_locks();
         let since = |wanted| seen.iter().copied().find(|(it, _)| *it == wanted).unwrap_or((wanted, Instant::now()));
-        *seen = held.cache().ranges.unclaimed().filter(|wanted| wanted.owner.mount != self.mount).map(since).collect();
+        *seen = held
+            .cache()
+            .ranges
+            .awaited_free_locks()
+            .filter(|wanted| wanted.owner.mount != self.mount)
+            .map(since)
+            .collect();
         let Some(absent) = seen.iter().position(|(_, since)| since.elapsed() >= UNCLAIMED_MAX) else { return Ok(()) };
         let mut ranges = held.cache().ranges.clone();
         ranges.forget_waits(seen.remove(absent).0.owner.mount);
@@ -530,7 +538,7 @@ impl Session {
         if mount == self.mount {
             return Ok(false);
         }
-        let StoreAnswer::Mount(exists) = self.fetch(held, Ask::Mount(mount)).await? else { return Err(Errno::IO) };
+        let StoreAnswer::Mount(exists) = self.fetch(held, Query::Mount(mount)).await? else { return Err(Errno::IO) };
         if !exists {
             let mut ranges = held.cache().ranges.clone();
             ranges.forget(mount);

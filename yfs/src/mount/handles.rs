@@ -42,8 +42,8 @@ pub(crate) struct Handles(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    last: u64,
-    open: HashMap<HandleId, Opened>,
+    last_id: u64,
+    open: HashMap<HandleId, OpenHandle>,
     /// Files with a loss that no handle has reported. This needs no limit, because each lost session only adds the
     /// files in one log.
     unreported: HashSet<Ino>,
@@ -84,13 +84,13 @@ pub(super) struct BarredProcess {
 }
 
 #[derive(Debug)]
-struct Opened {
+struct OpenHandle {
     ino: Ino,
     can_write: bool,
     /// The loss that the handle has yet to report.
     loss: Option<Loss>,
     /// Whether the bucket had no space for a write to the file, and the handle has not reported that yet.
-    is_refused: bool,
+    has_rejected_write: bool,
     /// Whether a file lock taken through this handle was lost with a session.
     has_ended_lock: bool,
     /// For a directory, the position at which its listing ends (exclusive).
@@ -119,13 +119,14 @@ impl Handles {
 
     pub(crate) fn open(&self, ino: Ino, can_write: bool) -> HandleId {
         let mut table = self.0.lock();
-        table.last += 1;
+        table.last_id += 1;
         let has_loss = table.unreported.contains(&ino) || ino == Ino::ROOT && table.is_new_to_root;
-        let id = HandleId(table.last);
+        let id = HandleId(table.last_id);
         let loss = has_loss.then_some(Loss::BeforeOpen);
-        table
-            .open
-            .insert(id, Opened { ino, can_write, loss, is_refused: false, has_ended_lock: false, listing_end: None });
+        table.open.insert(
+            id,
+            OpenHandle { ino, can_write, loss, has_rejected_write: false, has_ended_lock: false, listing_end: None },
+        );
         id
     }
 
@@ -139,7 +140,7 @@ impl Handles {
 
     /// Records that a file lock was lost with its session. Only `fcntl` locks have an owner.
     pub(super) fn on_lock_ended(&self, id: HandleId, owner: Option<u64>, pid: u32, is_writer: bool) {
-        let Table { last, open, ended_ranges, .. } = &mut *self.0.lock();
+        let Table { last_id: last, open, ended_ranges, .. } = &mut *self.0.lock();
         if let Some(opened) = open.get_mut(&id) {
             opened.has_ended_lock = true;
             let ended = |owner| EndedRange { ino: opened.ino, owner, pid, handle: id, is_writer, last_handle: *last };
@@ -275,13 +276,14 @@ impl Handles {
     /// Records that the bucket had no space for a file's data. The data is not lost.
     pub(crate) fn on_refused(&self, ino: Ino) {
         for opened in self.0.lock().open.values_mut().filter(|opened| opened.ino == ino && opened.can_write) {
-            opened.is_refused = true;
+            opened.has_rejected_write = true;
         }
     }
 
     /// Returns `NOSPC` once after [`Handles::on_refused`].
     pub(crate) fn report_refusal(&self, id: HandleId) -> Result<(), Errno> {
-        let is_refused = self.0.lock().open.get_mut(&id).is_some_and(|opened| std::mem::take(&mut opened.is_refused));
+        let is_refused =
+            self.0.lock().open.get_mut(&id).is_some_and(|opened| std::mem::take(&mut opened.has_rejected_write));
         if is_refused { Err(Errno::NOSPC) } else { Ok(()) }
     }
 
@@ -297,7 +299,7 @@ impl Handles {
 
     /// The result of `close`, which is an error if the handle may have written lost changes and has not reported them.
     pub(crate) fn check_close(&self, id: HandleId) -> Result<(), Errno> {
-        let has_lost = |opened: &Opened| opened.can_write && opened.loss == Some(Loss::WhileOpen);
+        let has_lost = |opened: &OpenHandle| opened.can_write && opened.loss == Some(Loss::WhileOpen);
         if self.0.lock().open.get(&id).is_some_and(has_lost) { Err(Errno::IO) } else { Ok(()) }
     }
 }

@@ -32,13 +32,13 @@ pub(crate) struct Node {
     /// later operations get a new one.
     pub(super) cache: Mutex<Option<Arc<Mutex<Cache>>>>,
     /// The time of the last change that this mount has seen. It is only used while there is no cache.
-    pub(super) seen_change: Mutex<Option<Time>>,
+    pub(super) last_seen_change: Mutex<Option<Time>>,
     /// Held while the cache is being loaded.
     pub(super) loading: tokio::sync::Mutex<()>,
     /// The last record in the log that changes the inode.
     pub(super) last_record: AtomicU64,
     /// The free locks that other mounts are waiting for, and when this mount first saw that each was free.
-    unclaimed: Mutex<Vec<(RangeLock, Instant)>>,
+    awaited_free_locks: Mutex<Vec<(RangeLock, Instant)>>,
     /// Wakes the requests that are waiting for a file lock on this inode.
     ranges_changed: Arc<Notify>,
 }
@@ -75,10 +75,10 @@ impl Node {
             ino,
             lock,
             cache,
-            seen_change: Mutex::default(),
+            last_seen_change: Mutex::default(),
             loading,
             last_record: AtomicU64::new(0),
-            unclaimed: Mutex::default(),
+            awaited_free_locks: Mutex::default(),
             ranges_changed: Arc::default(),
         }
     }
@@ -122,8 +122,8 @@ impl Held {
         self.cache.lock()
     }
 
-    pub(super) fn unclaimed(&self) -> MutexGuard<'_, Vec<(RangeLock, Instant)>> {
-        self.node.unclaimed.lock()
+    pub(super) fn awaited_free_locks(&self) -> MutexGuard<'_, Vec<(RangeLock, Instant)>> {
+        self.node.awaited_free_locks.lock()
     }
 
     /// Notified when this mount changes the inode's file locks.

@@ -12,7 +12,7 @@ use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
 use crate::model::inode::Ino;
 use crate::model::limits::BLOCK_BYTES;
-use crate::model::service::{Ask, StoreAnswer};
+use crate::model::service::{Query, StoreAnswer};
 
 /// Which of a file's blocks are not holes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Session {
         }
 
         if held.cache().filled == Filled::Unknown && size > 0 && self.copies.has_database() {
-            let answer = self.fetch_stored(held, Ask::BlockCount(held.ino())).await?;
+            let answer = self.fetch_stored(held, Query::BlockCount(held.ino())).await?;
             let StoreAnswer::BlockCount(blocks) = answer else { return Err(Errno::IO) };
             held.cache().filled = Filled::of(blocks, size);
         }
@@ -105,7 +105,7 @@ impl Session {
     /// data follows.
     async fn seek_block(&self, held: &Held, mut from: u32, wants_data: bool) -> Result<Option<u32>, Errno> {
         loop {
-            match self.fetch_stored(held, Ask::Seek { ino: held.ino(), from, wants_data }).await? {
+            match self.fetch_stored(held, Query::Seek { ino: held.ino(), from, wants_data }).await? {
                 StoreAnswer::Sought(block) => return Ok(block),
                 // The store limits how much work it does per request.
                 StoreAnswer::NotBefore(block) => from = block,
@@ -115,7 +115,7 @@ impl Session {
     }
 
     /// Queries the store about a held inode, once the store has all its changes.
-    pub(super) async fn fetch_stored(&self, held: &Held, ask: Ask) -> Result<StoreAnswer, Errno> {
+    pub(super) async fn fetch_stored(&self, held: &Held, ask: Query) -> Result<StoreAnswer, Errno> {
         self.flush_file(held.ino()).await.map_err(|_| INTERRUPTED)?;
         self.fetch(held, ask).await
     }

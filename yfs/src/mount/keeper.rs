@@ -119,7 +119,7 @@ pub(crate) struct Mount {
     /// The files that the next active session has to reclaim.
     pub(super) suspended: Mutex<Option<Suspended>>,
     /// The session whose log holds the changes that the store may be missing. It may have ended.
-    pub(super) latest: Mutex<Option<Arc<Session>>>,
+    pub(super) latest_session: Mutex<Option<Arc<Session>>>,
     /// Set when the mount is about to stop, so that operations get no grace period.
     pub(super) is_stopping: AtomicBool,
     /// Set if the store now holds a different file system, so that operations do not wait for the next session.
@@ -129,7 +129,7 @@ pub(crate) struct Mount {
     /// The current session, or `None` between sessions and during a replay.
     pub(super) current: watch::Sender<Option<Arc<Session>>>,
     /// When an operation last timed out.
-    pub(super) timed_out: Mutex<Option<Instant>>,
+    pub(super) last_timeout_at: Mutex<Option<Instant>>,
     /// The progress of other mounts on slow links, as observed while waiting for inodes.
     pub(super) other_links: SlowTraffic,
     /// The task that writes the log and opens new sessions.
@@ -139,12 +139,12 @@ pub(crate) struct Mount {
 }
 
 /// A new session.
-struct Opened {
+struct NewSession {
     session: Arc<Session>,
     /// An exclusive lock, without which the lock service would not let this session be recovered if it died.
     recovery_lock: LockGuard,
     /// Notified when the lock service ends the session.
-    lost: Arc<Notify>,
+    session_lost: Arc<Notify>,
 }
 
 impl Mount {
@@ -153,7 +153,7 @@ impl Mount {
         let store = StoreClient::new(settings.store.clone(), settings.store_tls.clone()).ok_or(OpenError::NoStore)?;
         let copies = Arc::new(Copies::new(&settings.store, settings.store_tls.clone()).sharing_link_with(&store));
         let found = copies.refresh().await.map_err(OpenError::NoMember)?;
-        let members = found.iter().map(|(status, _)| status.members).max().unwrap_or_default();
+        let members = found.iter().map(|(status, _)| status.member_count).max().unwrap_or_default();
         if members > copies.members().len() as u64 {
             return Err(OpenError::FewMembers(members));
         }
@@ -172,13 +172,13 @@ impl Mount {
             lock_owners: Arc::default(),
             lock_list: Mutex::default(),
             suspended: Mutex::default(),
-            latest: Mutex::default(),
+            latest_session: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             has_other_store: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             current: watch::Sender::default(),
             releases: Releases::default(),
-            timed_out: Mutex::default(),
+            last_timeout_at: Mutex::default(),
             other_links: SlowTraffic::default(),
             keeper: OnceLock::new(),
             cluster: OnceLock::new(),
@@ -209,7 +209,7 @@ impl Mount {
     async fn wait_for_store(&self) {
         let mut current = self.current.subscribe();
         loop {
-            let latest = self.latest.lock().as_ref().filter(|session| session.log.has_changes()).cloned();
+            let latest = self.latest_session.lock().as_ref().filter(|session| session.log.has_changes()).cloned();
             let Some(session) = latest else { return };
             if session.log.flush_all().await.is_ok() || current.changed().await.is_err() {
                 return;
@@ -223,7 +223,7 @@ impl Mount {
         // The lock on `current` orders this with the check in `serve`.
         self.is_closed.store(true, Ordering::Relaxed);
         self.current.send_replace(None);
-        let latest = self.latest.lock().clone();
+        let latest = self.latest_session.lock().clone();
         let Some(session) = latest else { return Ok(()) };
         if session.log.is_ended() && !session.log.has_changes() {
             return Ok(());
@@ -239,7 +239,8 @@ impl Mount {
         }
 
         // No other mount recovers a closed session, so only close it if the store has removed the mount.
-        let is_removed = matches!(timeout(REMOVAL_TIMEOUT, self.store.execute(&session.removal())).await, Ok(Ok(_)));
+        let is_removed =
+            matches!(timeout(REMOVAL_TIMEOUT, self.store.execute(&session.removal_command())).await, Ok(Ok(_)));
         // The usual hook would wait for the log, which no task is writing any more.
         session.locks.on_revoke(async |_| Ok(()));
         let has_closed = if is_removed { session.locks.close().await.is_ok() } else { false };
@@ -260,9 +261,9 @@ impl Mount {
     }
 
     /// Runs a session's background tasks until it ends, and then repeats with a new session. Never returns.
-    async fn run_sessions(self: Arc<Self>, mut opened: Opened) {
+    async fn run_sessions(self: Arc<Self>, mut opened: NewSession) {
         loop {
-            let Opened { session, recovery_lock, lost } = opened;
+            let NewSession { session, recovery_lock, session_lost: lost } = opened;
             let reason = tokio::select! {
                 never = self.refresh(&session, recovery_lock) => match never {},
                 never = self.serve(&session).boxed() => match never {},
@@ -283,14 +284,14 @@ impl Mount {
             session.log.fail(reason);
             // `abandon_now` lets another mount recover the session immediately.
             drop(session.locks.abandon_now().await);
-            drop(self.store.execute(&session.removal()).await);
+            drop(self.store.execute(&session.removal_command()).await);
 
             opened = self.reopen(&session).await;
         }
     }
 
     /// Opens the session that follows `ended`, retrying until it succeeds.
-    async fn reopen(&self, ended: &Session) -> Opened {
+    async fn reopen(&self, ended: &Session) -> NewSession {
         loop {
             match self.open().await {
                 Ok(opened) => {
@@ -316,7 +317,7 @@ impl Mount {
 
     /// Replays the previous session's changes, and then lets operations use this one.
     async fn serve(&self, session: &Arc<Session>) -> ! {
-        let is_first = self.latest.lock().is_none();
+        let is_first = self.latest_session.lock().is_none();
         self.take_over(session).await;
         // A lock acquired by this session would be newer than those of the replayed records.
         if session.log.flush_all().await.is_err() {
@@ -365,7 +366,7 @@ impl Mount {
     }
 
     /// Opens a session with the lock service, and adds it to the store as a new mount. The session is not active yet.
-    async fn open(&self) -> Result<Opened, OpenError> {
+    async fn open(&self) -> Result<NewSession, OpenError> {
         let MountSettings { locks, locks_tls: tls, place, .. } = &self.settings;
         // `copies`, the client for file data, tracks the store's members, which may have changed.
         self.store.set_members(self.copies.members());
@@ -398,12 +399,12 @@ impl Mount {
         let recovery_lock =
             client.acquire_timeout(format!("{prefix}/session-{session}"), Mode::Exclusive, OPERATION_TIMEOUT).await?;
 
-        let join = Join { locks: lock_cluster, session, place: place.clone(), time: Time::now() };
+        let join = Join { lock_cluster, session, place: place.clone(), time: Time::now() };
         // A store with a bucket rejects a plain `Join`, which keeps out versions that cannot use the bucket.
         let join = if has_bucket { Command::JoinWithBucket(join) } else { Command::Join(join) };
         let mount = match self.store.execute(&join).await {
             Ok(Done::Joined(mount)) => mount,
-            Err(refused @ StoreError::Refused(_)) => return Err(refused.into()),
+            Err(refused @ StoreError::Rejected(_)) => return Err(refused.into()),
             other => {
                 // Unlike after a rejection, the store may have added the mount. Abandoning the session lets another
                 // mount remove it immediately. If that call fails, the lease expiring has the same effect.
@@ -422,7 +423,7 @@ impl Mount {
 
         let session = Arc::new(Session::new(self, client, mount, prefix, lock_cluster));
         set_hooks(&session);
-        Ok(Opened { session, recovery_lock, lost })
+        Ok(NewSession { session, recovery_lock, session_lost: lost })
     }
 
     /// Returns the settings for a lock client that recovers other mounts' dead sessions, by removing each dead mount
@@ -431,7 +432,7 @@ impl Mount {
         let store = Arc::clone(&self.store);
         self.settings.lock_client().recovery_group(group, move |dead| {
             let store = Arc::clone(&store);
-            let remove = Command::Remove { locks: lock_cluster, session: dead.session.0 };
+            let remove = Command::Remove { lock_cluster: lock_cluster, session: dead.session.0 };
             async move { store.execute(&remove).await.map(drop).map_err(RecoveryError::new) }
         })
     }

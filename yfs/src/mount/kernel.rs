@@ -22,11 +22,11 @@ use rustix::io::Errno;
 
 use super::attributes::{Exists, NewAttributes, NewTime};
 use super::callers::KERNEL;
-use super::data::{Allocate, Start, Writer};
+use super::data::{AllocateOptions, Start, Writer};
 use super::file_locks::Range;
 use super::handles::HandleId;
 use super::losses;
-use super::names::{NewFile, Remove};
+use super::names::{NewFile, RemoveKind};
 use super::open_files::Reference;
 use super::privileges::Caller;
 use super::rename::OnExisting;
@@ -91,7 +91,9 @@ impl Filesystem for FileSystem {
 
     fn getattr(&self, request: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         self.mount.kernel.lookups.forget(request.pid());
-        self.resolve(request, reply, ino(number), async |session, ino| session.lend(ino, Reference::NotAdded).await);
+        self.resolve(request, reply, ino(number), async |session, ino| {
+            session.attributes_for_kernel(ino, Reference::NotAdded).await
+        });
     }
 
     fn setattr(
@@ -112,8 +114,8 @@ impl Filesystem for FileSystem {
             uid: changes.uid,
             gid: changes.gid,
             size: changes.size,
-            accessed: changes.atime.map(time),
-            modified: changes.mtime.map(time),
+            accessed_at: changes.atime.map(time),
+            modified_at: changes.mtime.map(time),
         };
         self.change(
             request,
@@ -157,7 +159,7 @@ impl Filesystem for FileSystem {
             // The kernel has separate requests for creating these.
             fuser::FileType::Directory | fuser::FileType::Symlink => return reply.error(fuser::Errno::EINVAL),
         };
-        self.make(request, parent, name, NewFile { device, ..new(request, kind, mode) }, reply);
+        self.create_entry(request, parent, name, NewFile { device, ..new(request, kind, mode) }, reply);
     }
 
     fn mkdir(
@@ -171,7 +173,7 @@ impl Filesystem for FileSystem {
         _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        self.make(request, parent, name, new(request, FileType::Directory, mode), reply);
+        self.create_entry(request, parent, name, new(request, FileType::Directory, mode), reply);
     }
 
     fn symlink(
@@ -185,7 +187,7 @@ impl Filesystem for FileSystem {
         reply: ReplyEntry,
     ) {
         let link = new(request, FileType::Symlink, fuser::Mode::from_bits_retain(0o777));
-        self.make(request, parent, name, NewFile { target: Some(to_name(target.as_os_str())), ..link }, reply);
+        self.create_entry(request, parent, name, NewFile { target: Some(to_name(target.as_os_str())), ..link }, reply);
     }
 
     fn create(
@@ -214,13 +216,13 @@ impl Filesystem for FileSystem {
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         self.change(request, Changes::Names, reply, (ino(parent), to_name(name)), async |session, (dir, name)| {
-            session.remove(dir, &name, Remove::File).await
+            session.remove(dir, &name, RemoveKind::File).await
         });
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         self.change(request, Changes::Names, reply, (ino(parent), to_name(name)), async |session, (dir, name)| {
-            session.remove(dir, &name, Remove::Directory).await
+            session.remove(dir, &name, RemoveKind::Directory).await
         });
     }
 
@@ -414,7 +416,7 @@ impl Filesystem for FileSystem {
     fn statfs(&self, request: &Request, _: INodeNo, reply: ReplyStatfs) {
         self.serve(request, reply, (), async |session, ()| {
             Ok(Space {
-                used: session.log.used(),
+                used: session.log.space_used(),
                 free_disk: session.free_bytes(),
                 free_data: session.free_data_bytes(),
                 details: session.copies.details(),
@@ -555,7 +557,7 @@ impl Filesystem for FileSystem {
         if !known.contains(mode) {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
-        let how = Allocate {
+        let how = AllocateOptions {
             clears: mode.intersects(clearing),
             keeps_size: mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE),
             caller: caller(request),

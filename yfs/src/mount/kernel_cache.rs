@@ -49,13 +49,13 @@ pub(crate) struct KernelCache {
 
 #[derive(Debug, Default)]
 struct Known {
-    inodes: HashMap<Ino, Lent>,
+    inodes: HashMap<Ino, KernelInode>,
     /// Whether attributes are being withheld from the kernel because the mount's session has ended.
     is_suspended: bool,
 }
 
 #[derive(Debug, Default)]
-struct Lent {
+struct KernelInode {
     /// Number of replies that referred to the inode, and that the kernel has not forgotten.
     references: u64,
     has_attributes: bool,
@@ -79,7 +79,7 @@ impl KernelCache {
     }
 
     /// Records that the kernel is about to receive a reply that refers to this inode.
-    pub(crate) fn refer(&self, ino: Ino) {
+    pub(crate) fn add_reference(&self, ino: Ino) {
         self.known.lock().inodes.entry(ino).or_default().references += 1;
     }
 
@@ -194,7 +194,7 @@ mod tests {
             if kernel.0.load(Ordering::Relaxed) { Ok(()) } else { Err(Errno::NOENT) }
         };
         assert!(cache.notify.set(Box::new(notify)).is_ok());
-        cache.refer(INO);
+        cache.add_reference(INO);
         assert_eq!(cache.lend(INO), ATTRIBUTE_TTL);
         std::thread::scope(|scope| {
             let reclaim = scope.spawn(|| cache.reclaim(INO));

@@ -15,7 +15,7 @@ use super::handles::HandleId;
 use super::held::Held;
 use super::session::Session;
 use crate::model::inode::{Entry, Extra, Ino, Name};
-use crate::model::service::{Ask, StoreAnswer};
+use crate::model::service::{Query, StoreAnswer};
 
 /// Maximum number of entries per batch. The kernel asks again for more.
 const LISTED_MAX: usize = 1024;
@@ -71,7 +71,7 @@ impl Session {
             return None;
         }
 
-        let first = snapshot.entries.partition_point(|(_, entry)| entry.place <= after);
+        let first = snapshot.entries.partition_point(|(_, entry)| entry.position <= after);
         let entries = snapshot.entries[first..].iter().take(LISTED_MAX).cloned().collect();
         Some(Listing { parent: snapshot.parent, entries })
     }
@@ -80,7 +80,7 @@ impl Session {
     /// listing also replaces the handle's snapshot.
     fn list_from_cache(&self, dir: &Held, handle: HandleId, after: Option<u64>) -> Result<(Listing, Vec<Ino>), Errno> {
         let cache = dir.cache();
-        let Extra::Directory { parent, next_place, entries: count } = cache.inode.extra else {
+        let Extra::Directory { parent, next_position: next_place, entries: count } = cache.inode.extra else {
             return Err(Errno::NOTDIR);
         };
         let is_start = after.is_none();
@@ -96,7 +96,7 @@ impl Session {
         }
 
         let after = after.unwrap_or(0);
-        let entries = cache.entries.after(after).take_while(|(_, entry)| entry.place < end).take(LISTED_MAX);
+        let entries = cache.entries.after(after).take_while(|(_, entry)| entry.position < end).take(LISTED_MAX);
         let entries = entries.map(|(name, entry)| (name.clone(), entry)).collect();
 
         // The prefetch covers this batch and the next. After the first batch, this one's inodes have already been
@@ -117,7 +117,7 @@ impl Session {
     /// Loads a held directory's next entries.
     pub(super) async fn load_more_entries(&self, dir: &Held) -> Result<(), Errno> {
         let after = dir.cache().entries.loaded_upto.clone();
-        let StoreAnswer::Entries { entries, is_last } = self.fetch(dir, Ask::Entries(dir.ino(), after)).await? else {
+        let StoreAnswer::Entries { entries, is_last } = self.fetch(dir, Query::Entries(dir.ino(), after)).await? else {
             return Err(Errno::IO);
         };
         dir.cache().entries.add(entries, is_last);

@@ -17,7 +17,7 @@ use super::session::Session;
 use crate::model::blocks::block_of;
 use crate::model::change::ExtentId;
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX, OPERATION_TIMEOUT};
-use crate::model::service::{Ask, Block, StoreAnswer};
+use crate::model::service::{Block, Query, StoreAnswer};
 
 /// Number of blocks loaded together when an application starts reading a file sequentially.
 const READ_AHEAD_INITIAL: u32 = 32;
@@ -52,7 +52,7 @@ struct LoadPlan {
     /// End of the range (exclusive), including the read-ahead.
     end: u32,
     /// Size of the read-ahead in blocks, counted from `start`, or 0 if there is none.
-    ahead: u32,
+    read_ahead_blocks: u32,
 }
 
 impl Session {
@@ -68,7 +68,7 @@ impl Session {
         let grant = held.grant();
         let mut reads_ahead = read_ahead == ReadAhead::On;
         // Another operation can drop the cached blocks during a load, so repeat until none are missing.
-        while let Some(LoadPlan { start, end, ahead }) = plan_load(held, first, last, reads_ahead) {
+        while let Some(LoadPlan { start, end, read_ahead_blocks: ahead }) = plan_load(held, first, last, reads_ahead) {
             let has_extra_blocks = end > last + 1;
             let urgency = if has_extra_blocks { Urgency::Background } else { Urgency::Foreground };
             let (needed, later) = part_starts(start, last, end);
@@ -87,7 +87,7 @@ impl Session {
             if reads_ahead {
                 let was_fast = began.elapsed() < READ_AHEAD_TIMEOUT / 4;
                 let next_ahead = if was_fast { ahead * 2 } else { ahead / 2 };
-                held.cache().blocks.ahead = next_ahead.min(READ_AHEAD_MAX);
+                held.cache().blocks.read_ahead_blocks = next_ahead.min(READ_AHEAD_MAX);
             }
         }
         Ok(())
@@ -105,12 +105,12 @@ impl Session {
     /// For each block, the store returns either its bytes, or its position in an extent and any patches on top of it.
     pub(super) async fn load_part(&self, grant: &Grant, first: u32, end: u32, urgency: Urgency) -> Result<(), Errno> {
         let count = end - first;
-        let forgotten = grant.cache.lock().blocks.forgotten;
+        let forgotten = grant.cache.lock().blocks.generation;
         let ino = grant.ino;
         let ask = if self.copies.has_patches() {
-            Ask::PatchedBlocks { ino, first, count }
+            Query::PatchedBlocks { ino, first, count }
         } else {
-            Ask::Blocks { ino, first, count }
+            Query::Blocks { ino, first, count }
         };
         let StoreAnswer::Blocks(mut blocks) = self.fetch_under(grant, ask).await? else { return Err(Errno::IO) };
         // A cached block may have changes that the store lacks, so its stored form is not needed.
@@ -131,7 +131,7 @@ impl Session {
 
         // If the cache has dropped its blocks since the request, they may have been newer than this response.
         let mut cache = grant.cache.lock();
-        if cache.blocks.forgotten == forgotten {
+        if cache.blocks.generation == forgotten {
             cache.blocks.add(first, count, blocks.collect());
             self.count_blocks(count as usize);
         }
@@ -148,7 +148,7 @@ impl Session {
         // Use one request per extent, even if that includes some unneeded blocks in between.
         let mut spans: BTreeMap<ExtentId, (u32, u32)> = BTreeMap::new();
         for (_, block) in blocks {
-            if let Some((extent, index)) = block.place() {
+            if let Some((extent, index)) = block.extent_location() {
                 let (first, last) = spans.entry(extent).or_insert((index, index));
                 *first = index.min(*first);
                 *last = index.max(*last);
@@ -201,10 +201,10 @@ fn plan_load(held: &Held, first: u32, last: u32, reads_ahead: bool) -> Option<Lo
 
     // A sequential reader is either at the start of the file, or has just read the previous block.
     let is_in_order = start == 0 || cache.blocks.get(start - 1).is_some();
-    let ahead = if reads_ahead && is_in_order { cache.blocks.ahead.max(READ_AHEAD_INITIAL) } else { 0 };
+    let ahead = if reads_ahead && is_in_order { cache.blocks.read_ahead_blocks.max(READ_AHEAD_INITIAL) } else { 0 };
     let file_end = block_of(cache.inode.size.saturating_sub(1)) + 1;
     let end = (start + ahead).min(file_end).max(last + 1);
-    Some(LoadPlan { start, end, ahead })
+    Some(LoadPlan { start, end, read_ahead_blocks: ahead })
 }
 
 /// Splits the blocks from `start` up to `end` into parts, one per request. Returns the starts of the parts that contain

@@ -68,14 +68,14 @@ pub(crate) struct Log {
     /// Informed of any data that is diverted.
     untidy: Arc<Untidy>,
     state: Mutex<State>,
-    work: Notify,
+    work_available: Notify,
     /// Notified when there are extents to store.
     new_extents: Notify,
     /// Notified when another record may be ready to send.
-    ready: Notify,
+    record_ready: Notify,
     progress: watch::Sender<Progress>,
     /// Used space, as of the last response.
-    used: Mutex<SpaceUsed>,
+    space_used: Mutex<SpaceUsed>,
 }
 
 #[derive(Debug)]
@@ -84,16 +84,16 @@ struct State {
     backlog: Backlog,
     /// Number of the last record that must survive the mount. Later ones only concern open files and
     /// their locks.
-    last_change: RecordNumber,
+    last_change_record: RecordNumber,
     /// When the current wait for the store to confirm any record began.
     waits_since: Option<Instant>,
     /// Set once the next session has taken the records, so that any further record is lost.
     is_closed: bool,
     /// Why the store rejected a replayed record.
-    refusal: Option<String>,
+    rejection: Option<String>,
     stale_inode: Option<Ino>,
     /// The last record that an operation is waiting to see stored.
-    wanted: RecordNumber,
+    last_awaited_record: RecordNumber,
 }
 
 impl State {
@@ -106,7 +106,7 @@ impl State {
 /// How much of the log the store has.
 #[derive(Clone, Debug, Default)]
 struct Progress {
-    written: RecordNumber,
+    last_written: RecordNumber,
     failure: Option<String>,
     /// Whether the bucket has rejected an upload for lack of space, and accepted none since.
     is_bucket_full: bool,
@@ -123,18 +123,18 @@ impl Log {
             state: Mutex::new(State {
                 pending,
                 backlog: Backlog::new(),
-                last_change: 0,
+                last_change_record: 0,
                 waits_since: None,
                 is_closed: false,
-                refusal: None,
+                rejection: None,
                 stale_inode: None,
-                wanted: 0,
+                last_awaited_record: 0,
             }),
-            work: Notify::new(),
+            work_available: Notify::new(),
             new_extents: Notify::new(),
-            ready: Notify::new(),
+            record_ready: Notify::new(),
             progress: watch::Sender::default(),
-            used: Mutex::default(),
+            space_used: Mutex::default(),
         }
     }
 
@@ -147,7 +147,7 @@ impl Log {
         let was_empty = state.pending.is_empty();
         let number = state.pending.append(record, extents);
         if is_change {
-            state.last_change = number;
+            state.last_change_record = number;
         }
         if state.is_closed {
             self.losses.add(&state.pending.take_changes(), "the mount had lost its session");
@@ -158,7 +158,7 @@ impl Log {
         }
         state.waits_since.get_or_insert_with(Instant::now);
         if was_empty || state.is_full() {
-            self.work.notify_one();
+            self.work_available.notify_one();
         }
         number
     }
@@ -182,8 +182,8 @@ impl Log {
     }
 
     /// Number of the last record that has reached the store.
-    pub(crate) fn written(&self) -> RecordNumber {
-        self.progress.borrow().written
+    pub(crate) fn last_written(&self) -> RecordNumber {
+        self.progress.borrow().last_written
     }
 
     /// Waits, on behalf of one file, until the store has all records up to this one.
@@ -193,12 +193,12 @@ impl Log {
 
     /// Waits until the store has all changes to data, names and attributes.
     pub(crate) async fn flush_all(&self) -> Result<(), Errno> {
-        let last = self.state.lock().last_change;
+        let last = self.state.lock().last_change_record;
         self.flush_for(last, |_| true).await
     }
 
     async fn flush_for(&self, upto: RecordNumber, is_needed: impl Fn(Ino) -> bool) -> Result<(), Errno> {
-        if self.has_bucket && upto > self.written() {
+        if self.has_bucket && upto > self.last_written() {
             let needs_upload = self.state.lock().pending.uploading_files(upto).into_iter().any(is_needed);
             let limit = if needs_upload { OWN_UPLOADS_WAIT } else { OTHER_UPLOADS_WAIT };
             if timeout(limit, self.flush_without_timeout(upto)).await.is_err() {
@@ -210,17 +210,17 @@ impl Log {
 
     /// Like [`Log::flush`], but waits for the bucket indefinitely. The caller must not hold any inodes.
     pub(super) async fn flush_without_timeout(&self, upto: RecordNumber) -> Result<(), Errno> {
-        if upto > self.written() {
+        if upto > self.last_written() {
             let mut state = self.state.lock();
-            state.wanted = state.wanted.max(upto);
+            state.last_awaited_record = state.last_awaited_record.max(upto);
             drop(state);
-            self.work.notify_one();
+            self.work_available.notify_one();
         }
-        self.wait_until(|progress| progress.written >= upto).await
+        self.wait_until(|progress| progress.last_written >= upto).await
     }
 
     /// Waits until the log can accept another change. Fails with `ROFS` after a loss.
-    pub(crate) async fn room(&self) -> Result<(), Errno> {
+    pub(crate) async fn wait_for_room(&self) -> Result<(), Errno> {
         self.losses.check_change()?;
         self.wait_for_record_room().await
     }
@@ -274,13 +274,13 @@ impl Log {
 
     /// Records the used space that the store has reported.
     pub(crate) fn set_used(&self, used: SpaceUsed) {
-        *self.used.lock() = used;
+        *self.space_used.lock() = used;
     }
 
     /// Used space, including changes that have not reached the store yet.
-    pub(crate) fn used(&self) -> SpaceUsed {
-        let used = *self.used.lock();
-        SpaceUsed { memory: used.memory + self.state.lock().pending.bytes() as u64, ..used }
+    pub(crate) fn space_used(&self) -> SpaceUsed {
+        let used = *self.space_used.lock();
+        SpaceUsed { memory_bytes: used.memory_bytes + self.state.lock().pending.bytes() as u64, ..used }
     }
 
     /// Resolves with the reason when the store rejects a record.
@@ -292,9 +292,9 @@ impl Log {
 
     /// Whether the store may be missing a change.
     pub(super) fn has_changes(&self) -> bool {
-        let written = self.written();
+        let written = self.last_written();
         let state = self.state.lock();
-        state.last_change > written && !state.is_closed
+        state.last_change_record > written && !state.is_closed
     }
 
     /// Like [`Log::has_changes`], but ignores records that only move data.
@@ -315,7 +315,7 @@ impl Log {
         let mut state = self.state.lock();
         state.is_closed = true;
         let obstacle = match executed {
-            Ok(count) if state.pending.drop_executed(count) => state.refusal.take(),
+            Ok(count) if state.pending.drop_executed(count) => state.rejection.take(),
             Ok(_) => Some("the store and this mount disagree about which changes were stored".into()),
             Err(reason) => Some(reason),
         };
@@ -368,7 +368,7 @@ impl Log {
             let results = loop {
                 match store.execute_all(encoded.clone()).await {
                     Ok(results) => break results,
-                    Err(StoreError::Refused(refusal)) => return self.on_refused(refusal.to_string()),
+                    Err(StoreError::Rejected(refusal)) => return self.on_refused(refusal.to_string()),
                     Err(error) => tracing::warn!("cannot save changes yet, retrying: {error}"),
                 }
             };
@@ -376,7 +376,7 @@ impl Log {
             for ((_, records), result) in commits.iter().zip(results) {
                 match result {
                     Ok(Done::Committed(used)) => {
-                        *self.used.lock() = used;
+                        *self.space_used.lock() = used;
                         bytes += self.on_written(*records);
                     }
                     Err(Denial::FewCopies(extent)) => {
@@ -404,7 +404,7 @@ impl Log {
     /// Handles a record that the store rejected. The next session replays it, unless this was already a replay.
     fn on_refused(&self, reason: String) {
         let mut state = self.state.lock();
-        state.refusal = state.pending.is_replaying().then(|| reason.clone());
+        state.rejection = state.pending.is_replaying().then(|| reason.clone());
         drop(state);
         self.fail(reason);
     }
@@ -413,16 +413,16 @@ impl Log {
     async fn wait_until_due(&self) {
         loop {
             let (is_empty, is_due) = {
-                let written = self.written();
+                let written = self.last_written();
                 let state = self.state.lock();
-                (state.pending.is_empty(), state.wanted > written || state.is_full())
+                (state.pending.is_empty(), state.last_awaited_record > written || state.is_full())
             };
             match (is_empty, is_due) {
-                (true, _) => self.work.notified().await,
+                (true, _) => self.work_available.notified().await,
                 (false, true) => return,
                 // The oldest record has just woken this task, or was added during the last commit.
                 (false, false) => {
-                    if timeout(WRITE_BACK, self.work.notified()).await.is_err() {
+                    if timeout(WRITE_BACK, self.work_available.notified()).await.is_err() {
                         return;
                     }
                 }
@@ -433,7 +433,7 @@ impl Log {
     /// Waits until the oldest record can be sent.
     async fn wait_until_unblocked(&self) {
         while self.state.lock().pending.is_blocked() {
-            let is_silent = timeout(OTHER_UPLOADS_WAIT, self.ready.notified()).await.is_err();
+            let is_silent = timeout(OTHER_UPLOADS_WAIT, self.record_ready.notified()).await.is_err();
             if self.has_bucket {
                 self.state.lock().waits_since = Some(Instant::now());
                 if is_silent {
@@ -452,7 +452,7 @@ impl Log {
         let bytes = before - self.bytes_for_members(&state.pending);
         state.waits_since = (!state.pending.is_empty()).then(Instant::now);
         drop(state);
-        self.progress.send_modify(|progress| progress.written = written);
+        self.progress.send_modify(|progress| progress.last_written = written);
         bytes
     }
 
@@ -478,7 +478,7 @@ impl Log {
         let Some(bucket) = copies.bucket_of(extent) else {
             let by = copies.put(extent, &data).await;
             self.state.lock().pending.on_stored(extent, &by);
-            return self.ready.notify_one();
+            return self.record_ready.notify_one();
         };
         let is_needed = || !self.state.lock().pending.is_abandoned(extent);
         while let Err(failure) = bucket.put(extent, &data, is_needed).await {
@@ -489,7 +489,7 @@ impl Log {
         }
         let is_used = self.state.lock().pending.on_stored(extent, &[IN_BUCKET]);
         self.progress.send_modify(|progress| progress.is_bucket_full = false);
-        self.ready.notify_one();
+        self.record_ready.notify_one();
         if !is_used {
             // If this fails, the primary will find the object in its next listing.
             drop(bucket.delete(&[extent]).await);
@@ -501,7 +501,7 @@ impl Log {
         let mut state = self.state.lock();
         let diverted = state.pending.divert(upto);
         for &Diverted { ino, first, count, is_new } in &diverted {
-            self.untidy.note(ino, first, first + count - 1);
+            self.untidy.note_change(ino, first, first + count - 1);
             if is_full && is_new {
                 self.losses.handles.on_refused(ino);
             }
@@ -512,7 +512,7 @@ impl Log {
                 "the bucket is slow, full or unavailable; temporarily storing {} extents on the store's members",
                 diverted.len()
             );
-            self.ready.notify_one();
+            self.record_ready.notify_one();
         }
     }
 }

@@ -41,9 +41,9 @@ pub(crate) struct Lookups(Mutex<Table>);
 struct Table {
     threads: HashMap<Thread, Recent>,
     /// For each thread whose last lookup was rejected, the directory of that lookup.
-    refused: HashMap<Thread, Ino>,
+    rejected: HashMap<Thread, Ino>,
     /// Number of threads left after exited ones were last removed.
-    living: usize,
+    threads_after_cleanup: usize,
 }
 
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ impl Lookups {
         }
         let mut table = self.0.lock();
         table.remove_exited_threads();
-        table.refused.remove(&thread);
+        table.rejected.remove(&thread);
         let recent = table.threads.entry(thread).or_default();
         let last = recent.last.replace(Lookup { dir, name: name.clone(), found });
         if let Some(last) = last.filter(|last| (last.dir, &last.name) != (dir, name)) {
@@ -82,22 +82,22 @@ impl Lookups {
     pub(super) fn forget(&self, thread: Thread) {
         let mut table = self.0.lock();
         table.threads.remove(&thread);
-        table.refused.remove(&thread);
+        table.rejected.remove(&thread);
     }
 
     /// Whether a thread must ask for this directory's attributes before its lookup can succeed.
     pub(super) fn was_refused_in(&self, dir: Ino) -> bool {
-        self.0.lock().refused.values().any(|refused| *refused == dir)
+        self.0.lock().rejected.values().any(|refused| *refused == dir)
     }
 }
 
 impl Table {
     fn remove_exited_threads(&mut self) {
-        if self.threads.len() >= PRUNE_THRESHOLD.max(2 * self.living) {
+        if self.threads.len() >= PRUNE_THRESHOLD.max(2 * self.threads_after_cleanup) {
             let has_ended = |thread: Pid| test_kill_process(thread) == Err(Errno::SRCH);
             self.threads.retain(|thread, _| !Pid::from_raw(thread.cast_signed()).is_some_and(has_ended));
-            self.refused.retain(|thread, _| self.threads.contains_key(thread));
-            self.living = self.threads.len();
+            self.rejected.retain(|thread, _| self.threads.contains_key(thread));
+            self.threads_after_cleanup = self.threads.len();
         }
     }
 }
@@ -110,7 +110,7 @@ impl Session {
             Ok(true) => Ok(()),
             // `STALE` means that one of the directories was removed.
             Ok(false) | Err(Errno::STALE) => {
-                self.kernel.lookups.0.lock().refused.insert(thread, at.0);
+                self.kernel.lookups.0.lock().rejected.insert(thread, at.0);
                 self.kernel.reclaim(at.0);
                 Err(Errno::STALE)
             }

@@ -23,7 +23,7 @@ use super::pending::NewExtents;
 use crate::model::change::{Change, Record};
 use crate::model::inode::Ino;
 use crate::model::paths::Paths;
-use crate::plural::counted;
+use crate::plural::count_with_noun;
 
 /// The prefix of the root directory's attributes for `yfs losses`, which is followed by a page number starting at 0.
 /// Each page holds part of the list of paths, and the page after the last one is empty. Removing page 0 acknowledges
@@ -86,7 +86,7 @@ impl Losses {
     pub(super) fn add_write_back_failure(&self, ino: Ino, error: Errno) {
         // The kernel reports the error to the file's descriptors, so we only need to report it on the root directory.
         let files = HashSet::from([Ino::ROOT]);
-        let path = self.paths.lock().of(ino);
+        let path = self.paths.lock().path_of(ino);
         let mut state = self.state.lock();
         // A large mapping fails across many requests.
         if state.affected.contains(&ino) && state.list.lines().any(|listed| listed == path) {
@@ -128,7 +128,7 @@ impl Losses {
         state.list.extend(paths.iter().flat_map(|path| [path, "\n"]));
         let is_reachable = state.count_at_stop.is_none();
         drop(state);
-        let files = counted(paths.len(), "file");
+        let files = count_with_noun(paths.len(), "file");
         let directory = &self.directory;
         let advice = if is_reachable { format!("; run 'yfs losses {directory}' for a list") } else { String::new() };
         tracing::error!("changes to {files} were lost ({reason}){advice}");
@@ -154,7 +154,7 @@ impl Losses {
                 }
             }
             if !has_names {
-                paths.extend(record.locks.iter().map(|(ino, _)| known.of(*ino)));
+                paths.extend(record.locks.iter().map(|(ino, _)| known.path_of(*ino)));
             }
         }
         paths

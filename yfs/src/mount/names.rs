@@ -16,7 +16,7 @@ use super::open_files::Reference;
 use super::session::Session;
 use crate::model::inode::{Entry, Extra, Ino, Inode, Name, Time};
 use crate::model::limits::{LINKS_MAX, NAME_MAX_BYTES, TARGET_MAX_BYTES};
-use crate::model::service::{Ask, StoreAnswer};
+use crate::model::service::{Query, StoreAnswer};
 
 /// A file to create.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ pub(crate) struct NewFile {
 
 /// The kind of object to remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remove {
+pub(crate) enum RemoveKind {
     File,
     Directory,
 }
@@ -60,7 +60,7 @@ impl Session {
         if let Some(known) = known {
             return Ok(known);
         }
-        let StoreAnswer::Entry(entry) = self.fetch(dir, Ask::Entry(dir.ino(), name.clone())).await? else {
+        let StoreAnswer::Entry(entry) = self.fetch(dir, Query::Entry(dir.ino(), name.clone())).await? else {
             return Err(Errno::IO);
         };
         dir.cache().entries.set(name.clone(), entry);
@@ -80,7 +80,7 @@ impl Session {
             if let Some(earlier) = earlier {
                 self.check_both_names(thread, &earlier, (dir, name)).await?;
             }
-            match self.lend(ino, Reference::Added).await {
+            match self.attributes_for_kernel(ino, Reference::Added).await {
                 // The inode was removed after the entry was read. Look up the name again, but give up if it still
                 // refers to the same inode.
                 Err(Errno::STALE) if gone.replace(ino) != Some(ino) => {}
@@ -160,7 +160,7 @@ impl Session {
                 edit.update(&held, |inode| {
                     inode.size = 0;
                     // `update` has set `changed` to the current time.
-                    inode.modified = inode.changed;
+                    inode.modified_at = inode.changed_at;
                 });
                 edit.finish();
             }
@@ -170,7 +170,7 @@ impl Session {
 
     /// Creates a file, and returns the held inode.
     pub(crate) async fn create(&self, dir: Ino, name: &Name, new: NewFile) -> Result<Held, Errno> {
-        self.log.room().await?;
+        self.log.wait_for_room().await?;
         self.check_space()?;
         if new.target.as_ref().is_some_and(|target| target.len() > TARGET_MAX_BYTES) {
             return Err(Errno::NAMETOOLONG);
@@ -193,13 +193,13 @@ impl Session {
         edit.create(&child);
         edit.add_entry(&dir, name, &child, None);
         edit.finish();
-        self.kernel.refer(child.ino());
+        self.kernel.add_reference(child.ino());
         Ok(child)
     }
 
     /// Creates a hard link to an inode.
     pub(crate) async fn link(&self, ino: Ino, dir: Ino, name: &Name) -> Result<Inode, Errno> {
-        self.log.room().await?;
+        self.log.wait_for_room().await?;
         self.check_space()?;
         let held = self.hold_all(&[ino, dir]).await?;
         let child = find(&held, ino);
@@ -225,13 +225,13 @@ impl Session {
         edit.add_entry(dir, name, child, None);
         edit.update(child, |inode| inode.links += 1);
         edit.finish();
-        self.kernel.refer(ino);
+        self.kernel.add_reference(ino);
         Ok(child.inode())
     }
 
     /// Removes a name.
-    pub(crate) async fn remove(&self, dir: Ino, name: &Name, what: Remove) -> Result<(), Errno> {
-        self.log.room().await?;
+    pub(crate) async fn remove(&self, dir: Ino, name: &Name, what: RemoveKind) -> Result<(), Errno> {
+        self.log.wait_for_room().await?;
         let mut gone = None;
         loop {
             let held = self.hold_directory(dir, Mode::Exclusive).await?;
@@ -264,12 +264,12 @@ pub(super) fn find(held: &[Held], ino: Ino) -> &Held {
 }
 
 /// Checks that a name for this inode can be removed.
-pub(super) fn check_removal(inode: &Inode, what: Remove) -> Result<(), Errno> {
+pub(super) fn check_removal(inode: &Inode, what: RemoveKind) -> Result<(), Errno> {
     match (&inode.extra, what) {
-        (Extra::Directory { .. }, Remove::File) => Err(Errno::ISDIR),
-        (Extra::Directory { entries: 1.., .. }, Remove::Directory) => Err(Errno::NOTEMPTY),
-        (Extra::Directory { .. }, Remove::Directory) | (_, Remove::File) => Ok(()),
-        (_, Remove::Directory) => Err(Errno::NOTDIR),
+        (Extra::Directory { .. }, RemoveKind::File) => Err(Errno::ISDIR),
+        (Extra::Directory { entries: 1.., .. }, RemoveKind::Directory) => Err(Errno::NOTEMPTY),
+        (Extra::Directory { .. }, RemoveKind::Directory) | (_, RemoveKind::File) => Ok(()),
+        (_, RemoveKind::Directory) => Err(Errno::NOTDIR),
     }
 }
 
@@ -299,7 +299,7 @@ fn initial_inode(new: NewFile, dir: &Held, parent: &Inode) -> Inode {
 
     let (size, extra) = match new.target {
         Some(target) => (target.len() as u64, Extra::Link(target)),
-        None if is_directory => (0, Extra::Directory { parent: dir.ino(), entries: 0, next_place: 1 }),
+        None if is_directory => (0, Extra::Directory { parent: dir.ino(), entries: 0, next_position: 1 }),
         None => (0, Extra::None),
     };
     // A directory also counts its own "." entry.
@@ -311,9 +311,9 @@ fn initial_inode(new: NewFile, dir: &Held, parent: &Inode) -> Inode {
         links,
         size,
         device: new.device,
-        accessed: time,
-        modified: time,
-        changed: time,
+        accessed_at: time,
+        modified_at: time,
+        changed_at: time,
         extra,
     }
 }

@@ -43,18 +43,18 @@ pub(crate) struct OpenFiles {
 struct Table {
     /// The current session's log, or `None` if the store needs no notes.
     log: Option<Arc<Log>>,
-    inodes: HashMap<Ino, Use>,
+    inodes: HashMap<Ino, OpenInode>,
 }
 
 #[derive(Debug, Default)]
-struct Use {
+struct OpenInode {
     handles: u64,
     /// Whether this mount has removed the inode's last name.
     is_unnamed: bool,
     /// When the kernel last asked for the inode.
-    looked_up: Option<Instant>,
+    looked_up_at: Option<Instant>,
     /// Number of the record that marks the inode as open in the store, or 0 if there is none.
-    noted: RecordNumber,
+    open_record: RecordNumber,
 }
 
 impl OpenFiles {
@@ -70,14 +70,14 @@ impl OpenFiles {
     /// Records that the kernel is receiving an inode's attributes. Fails like [`OpenFiles::open`].
     pub(crate) fn look_up(&self, held: &Held, reference: Reference) -> Result<(), Errno> {
         self.add_use(held, |used| {
-            used.looked_up = Some(Instant::now());
+            used.looked_up_at = Some(Instant::now());
             if reference == Reference::Added {
-                self.kernel.refer(held.ino());
+                self.kernel.add_reference(held.ino());
             }
         })
     }
 
-    fn add_use(&self, held: &Held, add: impl FnOnce(&mut Use)) -> Result<(), Errno> {
+    fn add_use(&self, held: &Held, add: impl FnOnce(&mut OpenInode)) -> Result<(), Errno> {
         let has_name = held.cache().inode.links > 0;
         let mut table = self.table.lock();
         if !has_name && !table.inodes.contains_key(&held.ino()) {
@@ -107,7 +107,7 @@ impl OpenFiles {
     /// Call this just before appending the record that removes an inode's last name.
     pub(crate) fn before_last_unlink(&self, ino: Ino) {
         self.table.lock().inodes.entry(ino).or_default().is_unnamed = true;
-        self.note(ino);
+        self.record_open(ino);
     }
 
     /// Whether this mount has removed the last name of an inode that is in use.
@@ -121,14 +121,14 @@ impl OpenFiles {
 
     /// Returns the record that tells the store that the inode is in use, appending it first if necessary. Returns 0 if
     /// the inode is not in use.
-    pub(crate) fn note(&self, ino: Ino) -> RecordNumber {
+    pub(crate) fn record_open(&self, ino: Ino) -> RecordNumber {
         let table = &mut *self.table.lock();
         self.remove_if_unused(table, ino);
         let (Some(used), Some(log)) = (table.inodes.get_mut(&ino), &table.log) else { return 0 };
-        if used.noted == 0 {
-            used.noted = log.append_without_locks(Change::Open(ino));
+        if used.open_record == 0 {
+            used.open_record = log.append_without_locks(Change::Open(ino));
         }
-        used.noted
+        used.open_record
     }
 
     /// Removes the inodes that have expired.
@@ -141,7 +141,7 @@ impl OpenFiles {
     pub(crate) fn set_log(&self, log: Option<Arc<Log>>) {
         let mut table = self.table.lock();
         for (ino, used) in &mut table.inodes {
-            used.noted = log.as_ref().map_or(0, |log| log.append_without_locks(Change::Open(*ino)));
+            used.open_record = log.as_ref().map_or(0, |log| log.append_without_locks(Change::Open(*ino)));
         }
         table.log = log;
     }
@@ -153,11 +153,11 @@ impl OpenFiles {
     }
 
     /// Whether an inode is still in use. If not, this informs the store.
-    fn retain_or_report_unused(&self, ino: Ino, used: &Use, log: Option<&Log>) -> bool {
-        let is_recent = used.looked_up.is_some_and(|time| time.elapsed() < IN_USE_AFTER_LOOKUP);
+    fn retain_or_report_unused(&self, ino: Ino, used: &OpenInode, log: Option<&Log>) -> bool {
+        let is_recent = used.looked_up_at.is_some_and(|time| time.elapsed() < IN_USE_AFTER_LOOKUP);
         let stays = used.handles > 0 || (used.is_unnamed || is_recent) && self.kernel.refers_to(ino);
         if !stays
-            && used.noted > 0
+            && used.open_record > 0
             && let Some(log) = log
         {
             log.append_without_locks(Change::Close(ino));

@@ -58,7 +58,7 @@ impl Mount {
 
     /// The minimum grace period for a write-back of this file's pages.
     pub(super) fn write_back_grace(&self, ino: Ino) -> Duration {
-        if self.lock_owners.lock().of(ino).0.is_empty() { Duration::ZERO } else { LOCKED_PAGES_GRACE }
+        if self.lock_owners.lock().owners_of(ino).0.is_empty() { Duration::ZERO } else { LOCKED_PAGES_GRACE }
     }
 
     /// Like [`Mount::run`], with a grace period of at least `least`.
@@ -81,11 +81,12 @@ impl Mount {
     /// Resolves when an operation that starts now has waited too long.
     async fn time_out(&self, least: Duration) {
         let began = Instant::now();
-        let was_queued = least.is_zero() && self.timed_out.lock().is_some_and(|time| time.elapsed() < QUEUED_WITHIN);
+        let was_queued =
+            least.is_zero() && self.last_timeout_at.lock().is_some_and(|time| time.elapsed() < QUEUED_WITHIN);
         sleep(QUEUED_TIMEOUT).await;
         while !((was_queued || self.should_stop_waiting()) && self.has_outage()) {
             // Without a grace period, this expires slightly before the timeouts of the operation's own steps.
-            let limit = self.grace(least).max(OPERATION_TIMEOUT - QUEUED_WITHIN);
+            let limit = self.grace_period(least).max(OPERATION_TIMEOUT - QUEUED_WITHIN);
             let Some(left) = limit.checked_sub(began.elapsed()) else {
                 return tracing::warn!(
                     "a file operation failed with EIO because it timed out waiting for a lock or the store; check \
@@ -98,7 +99,7 @@ impl Mount {
 
     /// Records that an operation has timed out, and returns its error.
     pub(super) fn on_timeout(&self) -> Errno {
-        *self.timed_out.lock() = Some(Instant::now());
+        *self.last_timeout_at.lock() = Some(Instant::now());
         Errno::IO
     }
 
@@ -113,7 +114,7 @@ impl Mount {
         self.is_stopping.load(Ordering::Relaxed) || self.has_other_store.load(Ordering::Relaxed)
     }
 
-    fn grace(&self, least: Duration) -> Duration {
+    fn grace_period(&self, least: Duration) -> Duration {
         let grace = least.max(self.settings.outage_grace);
         if self.should_stop_waiting() {
             Duration::ZERO
@@ -145,7 +146,7 @@ impl Mount {
                 Err(error) => Err(error),
             };
             match result {
-                Err(TIMED_OUT) if self.grace(least).is_zero() => return Err(Errno::IO),
+                Err(TIMED_OUT) if self.grace_period(least).is_zero() => return Err(Errno::IO),
                 Err(INTERRUPTED | TIMED_OUT) => sleep(RETRY_DELAY).await,
                 result => return result,
             }
@@ -216,7 +217,7 @@ impl Mount {
     pub(super) async fn close(&self, thread: u32, ino: Ino, range: Range) -> Result<(), Errno> {
         let written_back = self.write_back_before_unlock(ino, range).await;
         // Without a write lock, `close` needs no session.
-        let latest = self.latest.lock().clone();
+        let latest = self.latest_session.lock().clone();
         let stored = if latest.is_some_and(|session| session.is_writer(ino, range)) {
             self.run(|session| async move { session.before_unlock(ino, range).await }).await
         } else {

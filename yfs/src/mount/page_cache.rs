@@ -45,7 +45,7 @@ pub(crate) struct PageCache {
 /// The drops for all files. They are numbered, so that a waiter can ignore those that start later.
 #[derive(Debug, Default)]
 struct Drops {
-    last: u64,
+    last_number: u64,
     running: BTreeSet<u64>,
 }
 
@@ -92,8 +92,8 @@ impl PageCache {
         // Do this first, so that a caller that finds the file no longer filled also finds the drop.
         let mut number = 0;
         self.drops.send_modify(|drops| {
-            drops.last += 1;
-            number = drops.last;
+            drops.last_number += 1;
+            number = drops.last_number;
             drops.running.insert(number);
         });
         // An outstanding request can fill a page after the drop.
@@ -113,7 +113,7 @@ impl PageCache {
     ///
     /// This needs no timeout, because a drop only waits for requests that have their own.
     pub(super) async fn finish_drops(&self) {
-        let last = self.drops.borrow().last;
+        let last = self.drops.borrow().last_number;
         let is_over = |drops: &Drops| drops.running.first().is_none_or(|oldest| *oldest > last);
         if !is_over(&self.drops.borrow()) {
             drop(self.drops.subscribe().wait_for(is_over).await);

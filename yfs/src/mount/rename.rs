@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use super::edit::Edit;
 use super::held::Held;
-use super::names::{Remove, check_removal, find};
+use super::names::{RemoveKind, check_removal, find};
 use super::session::{Session, lock_errno};
 use crate::model::inode::{Entry, Extra, Ino, Name};
 use crate::model::limits::{LINKS_MAX, OPERATION_TIMEOUT};
@@ -36,7 +36,7 @@ impl Session {
     /// Locks must be acquired in inode number order, so this first looks up both names, then locks all the inodes, and
     /// starts over if a name refers to a different inode by then.
     pub(crate) async fn rename(&self, from: At<'_>, to: At<'_>, existing: OnExisting) -> Result<(), Errno> {
-        self.log.room().await?;
+        self.log.wait_for_room().await?;
         let (old_dir, old_name) = from;
         let (new_dir, new_name) = to;
         let mut last_stale = None;
@@ -113,7 +113,7 @@ impl Session {
             (Some(target), _) if target.ino() == source.ino() => return Ok(()),
             (Some(target), OnExisting::Replace) => {
                 // A directory can replace only an empty directory, and a file only a file.
-                let what = if source.inode().is_directory() { Remove::Directory } else { Remove::File };
+                let what = if source.inode().is_directory() { RemoveKind::Directory } else { RemoveKind::File };
                 check_removal(&target.inode(), what)?;
             }
             // The new name is free, or the names are exchanged, which works for all types.

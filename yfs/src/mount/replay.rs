@@ -21,13 +21,13 @@ use crate::client::primary::StoreError;
 use crate::model::change::{Change, MountId, Record};
 use crate::model::inode::Ino;
 use crate::model::service::Refusal;
-use crate::plural::counted;
+use crate::plural::count_with_noun;
 
 impl Mount {
     /// Moves the previous session's changes to a new session's log, and directs the notes about open files to that log.
     /// If this is cancelled, the previous session keeps its changes.
     pub(super) async fn take_over(&self, session: &Arc<Session>) {
-        let earlier = self.latest.lock().clone();
+        let earlier = self.latest_session.lock().clone();
         let executed = match &earlier {
             Some(earlier) if earlier.log.has_changes() => self.count_executed(earlier).await,
             // There is nothing to replay. A change that still reaches the old log is reported as lost, with this
@@ -36,7 +36,7 @@ impl Mount {
         };
 
         // A stopping mount must find the changes in one of the two logs, so hold this mutex until the end.
-        let mut latest = self.latest.lock();
+        let mut latest = self.latest_session.lock();
         let mut changes = Vec::new();
         if let Some(earlier) = earlier {
             self.suspend_files(&earlier, session);
@@ -51,7 +51,7 @@ impl Mount {
             session.log.append_without_locks(Change::Open(*ino));
         }
         if !changes.is_empty() {
-            tracing::info!("replaying {} from the previous session", counted(changes.len(), "change"));
+            tracing::info!("replaying {} from the previous session", count_with_noun(changes.len(), "change"));
         }
         session.log.replay(changes);
         self.open_files.set_log(Some(Arc::clone(&session.log)));
@@ -65,14 +65,14 @@ impl Mount {
 
     /// Reports the changes that the store may be missing as lost, because no further session will replay them.
     pub(crate) fn report_changes_lost(&self, reason: &str) {
-        let latest = self.latest.lock().clone();
+        let latest = self.latest_session.lock().clone();
         latest.inspect(|session| drop(session.log.close(Err(reason.into()))));
     }
 
     /// Logs a warning if the store does not support replays.
     pub(super) async fn warn_if_replays_unsupported(self: Arc<Self>) {
         let counted = self.store.count_executed(MountId(0)).await;
-        if matches!(counted, Err(StoreError::Refused(Refusal::Denied(_)))) {
+        if matches!(counted, Err(StoreError::Rejected(Refusal::Denied(_)))) {
             tracing::warn!(
                 "the store uses an older format, so unsaved changes can be lost in an outage; run 'yfs upgrade'"
             );
@@ -83,7 +83,7 @@ impl Mount {
     async fn count_executed(&self, ended: &Session) -> Result<u64, String> {
         loop {
             // The count is only final once the mount has been removed.
-            let counted = match self.store.execute(&ended.removal()).await {
+            let counted = match self.store.execute(&ended.removal_command()).await {
                 Ok(_) => self.store.count_executed(ended.mount).await,
                 Err(error) => Err(error),
             };

@@ -117,11 +117,11 @@ fn add_space(reply: ReplyStatfs, Space { used, free_disk, free_data, details }: 
     let block = BLOCK_BYTES as u64;
     let totals = details.totals;
     let unused = totals.extent_bytes.saturating_sub(totals.used_bytes);
-    let all = (used.disk + unused).saturating_add(free_data) / block;
+    let all = (used.disk_bytes + unused).saturating_add(free_data) / block;
     let free = free_data / block;
     let (inodes, free_inodes) = match details.id {
         Some(_) => (totals.inodes + free_disk / INODE_BYTES, free_disk / INODE_BYTES),
-        None => (SPACE_BYTES / INODE_BYTES, SPACE_BYTES.saturating_sub(used.memory) / INODE_BYTES),
+        None => (SPACE_BYTES / INODE_BYTES, SPACE_BYTES.saturating_sub(used.memory_bytes) / INODE_BYTES),
     };
     reply.statfs(all, free, free, inodes, free_inodes, BLOCK_BYTES as u32, NAME_MAX_BYTES as u32, BLOCK_BYTES as u32);
 }
@@ -135,7 +135,8 @@ fn add_entries(mut reply: ReplyDirectory, listed: Listed) {
     }
     for (name, entry) in listing.entries {
         let kind = file_type(rustix::fs::FileType::from_raw_mode(entry.kind));
-        is_full = is_full || reply.add(INodeNo(entry.ino.0), entry.place + DOT_ENTRIES, kind, OsStr::from_bytes(&name));
+        is_full =
+            is_full || reply.add(INodeNo(entry.ino.0), entry.position + DOT_ENTRIES, kind, OsStr::from_bytes(&name));
     }
     reply.ok();
 }
@@ -154,10 +155,10 @@ fn attributes(ino: Ino, inode: &Inode) -> FileAttr {
         ino: INodeNo(ino.0),
         size: if inode.is_directory() { 4096 } else { inode.size },
         blocks: inode.size.div_ceil(512),
-        atime: inode.accessed.into(),
-        mtime: inode.modified.into(),
-        ctime: inode.changed.into(),
-        crtime: inode.changed.into(),
+        atime: inode.accessed_at.into(),
+        mtime: inode.modified_at.into(),
+        ctime: inode.changed_at.into(),
+        crtime: inode.changed_at.into(),
         kind: file_type(inode.kind()),
         perm: (inode.mode & 0o7777) as u16,
         nlink: inode.links,

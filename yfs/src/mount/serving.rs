@@ -171,7 +171,14 @@ impl FileSystem {
         kind <= self.synchronous
     }
 
-    pub(super) fn make(&self, request: &Request, parent: INodeNo, name: &OsStr, new: NewFile, reply: ReplyEntry) {
+    pub(super) fn create_entry(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new: NewFile,
+        reply: ReplyEntry,
+    ) {
         self.change(
             request,
             Changes::Names,

@@ -35,7 +35,7 @@ use crate::client::primary::{StoreClient, StoreError};
 use crate::model::change::{Command, Denial, MountId, Token};
 use crate::model::inode::{Ino, Inode, Time};
 use crate::model::limits::{ASKS_MAX, DISK_RESERVE_BYTES, OPERATION_TIMEOUT, PENDING_MAX_BYTES, SPACE_BYTES};
-use crate::model::service::{Ask, Fetch, FoundInode, Refusal, StoreAnswer};
+use crate::model::service::{Fetch, FoundInode, Query, Refusal, StoreAnswer};
 
 /// Maximum number of cached inodes. Beyond this, those that are not in use are evicted.
 const NODES_MAX: usize = 100_000;
@@ -109,14 +109,14 @@ impl Session {
     }
 
     /// The command that removes this mount from the store.
-    pub(crate) fn removal(&self) -> Command {
-        Command::Remove { locks: self.lock_cluster, session: self.locks.session().0 }
+    pub(crate) fn removal_command(&self) -> Command {
+        Command::Remove { lock_cluster: self.lock_cluster, session: self.locks.session().0 }
     }
 
     /// Fails if there is no space for more data.
     pub(crate) fn check_space(&self) -> Result<(), Errno> {
         let has_disk = self.copies.free_bytes() > PENDING_MAX_BYTES as u64 + DISK_RESERVE_BYTES;
-        if has_disk && self.log.used().memory < SPACE_BYTES { Ok(()) } else { Err(Errno::NOSPC) }
+        if has_disk && self.log.space_used().memory_bytes < SPACE_BYTES { Ok(()) } else { Err(Errno::NOSPC) }
     }
 
     /// Free space on the members.
@@ -135,7 +135,7 @@ impl Session {
 
     /// Whether even single blocks should go to disk, because the store's memory is half full.
     pub(crate) fn is_low_on_memory(&self) -> bool {
-        self.log.used().memory > SPACE_BYTES / 2
+        self.log.space_used().memory_bytes > SPACE_BYTES / 2
     }
 
     pub(crate) fn lock_name(&self, ino: Ino) -> String {
@@ -272,7 +272,7 @@ impl Session {
             return Ok(Arc::clone(node));
         }
         if nodes.len() >= NODES_MAX {
-            let written = self.log.written();
+            let written = self.log.last_written();
             let writable = self.handles.writable_files();
             // The next session needs the last change time of every file that may have dirty pages (K5).
             nodes
@@ -288,14 +288,14 @@ impl Session {
     /// Loads inodes from the store into their caches, in a single request. Those that do not exist get no cache.
     async fn load(&self, locked: &[Locked]) -> Result<(), Errno> {
         let locks = locked.iter().map(|locked| (locked.node.ino, locked.token())).collect();
-        let mut asks: Vec<Ask> = locked.iter().map(|locked| Ask::Inode(locked.node.ino)).collect();
+        let mut asks: Vec<Query> = locked.iter().map(|locked| Query::Inode(locked.node.ino)).collect();
         // The block count shows whether a file has holes. Only a store with a database supports this query.
         if self.copies.has_database() {
-            asks.extend(locked.iter().map(|locked| Ask::BlockCount(locked.node.ino)));
+            asks.extend(locked.iter().map(|locked| Query::BlockCount(locked.node.ino)));
         }
 
         // The answers are in query order: all the inodes, followed by all the block counts.
-        let mut answers = self.ask(locks, asks).await?;
+        let mut answers = self.send_queries(locks, asks).await?;
         let mut counts = answers.split_off(locked.len().min(answers.len())).into_iter();
         for (locked, answer) in locked.iter().zip(answers) {
             let count = match counts.next() {
@@ -319,9 +319,9 @@ impl Session {
     pub(super) async fn inspect(&self, ino: Ino) -> Result<Option<Box<FoundInode>>, Errno> {
         let locked = self.acquire(ino, Mode::Shared).await?;
         self.flush_file(ino).await?;
-        match self.ask(Vec::new(), vec![Ask::Inode(ino)]).await?.pop() {
+        match self.send_queries(Vec::new(), vec![Query::Inode(ino)]).await?.pop() {
             Some(StoreAnswer::Inode(found)) => {
-                Ok(found.inspect(|found| *locked.node.seen_change.lock() = Some(found.inode.changed)))
+                Ok(found.inspect(|found| *locked.node.last_seen_change.lock() = Some(found.inode.changed_at)))
             }
             _ => Err(Errno::IO),
         }
@@ -330,25 +330,25 @@ impl Session {
     /// The time of an inode's last known change, and whether the inode is cached. The session may have ended.
     pub(super) fn last_change(&self, ino: Ino) -> (Option<Time>, bool) {
         let Some(node) = self.nodes.lock().get(&ino).cloned() else { return (None, false) };
-        let cached = node.cache.lock().as_ref().map(|cache| cache.lock().inode.changed);
-        (cached.or(*node.seen_change.lock()), cached.is_some())
+        let cached = node.cache.lock().as_ref().map(|cache| cache.lock().inode.changed_at);
+        (cached.or(*node.last_seen_change.lock()), cached.is_some())
     }
 
     /// Queries the store about a held inode.
-    pub(crate) async fn fetch(&self, held: &Held, ask: Ask) -> Result<StoreAnswer, Errno> {
+    pub(crate) async fn fetch(&self, held: &Held, ask: Query) -> Result<StoreAnswer, Errno> {
         self.fetch_under(&held.grant(), ask).await
     }
 
     /// Queries the store about an inode that may no longer be held.
-    pub(super) async fn fetch_under(&self, grant: &Grant, ask: Ask) -> Result<StoreAnswer, Errno> {
-        let answers = self.ask(vec![(grant.ino, grant.token)], vec![ask]).await?;
+    pub(super) async fn fetch_under(&self, grant: &Grant, ask: Query) -> Result<StoreAnswer, Errno> {
+        let answers = self.send_queries(vec![(grant.ino, grant.token)], vec![ask]).await?;
         answers.into_iter().next().ok_or(Errno::IO)
     }
 
-    async fn ask(&self, locks: Vec<(Ino, Token)>, asks: Vec<Ask>) -> Result<Vec<StoreAnswer>, Errno> {
-        let fetch = Fetch { mount: self.mount, locks, asks };
+    async fn send_queries(&self, locks: Vec<(Ino, Token)>, asks: Vec<Query>) -> Result<Vec<StoreAnswer>, Errno> {
+        let fetch = Fetch { mount: self.mount, locks, queries: asks };
         self.store.fetch(&fetch).await.map_err(|error| {
-            if let StoreError::Refused(Refusal::Denied(denial @ Denial::Fenced)) = &error {
+            if let StoreError::Rejected(Refusal::Denied(denial @ Denial::Fenced)) = &error {
                 self.log.fail(denial.to_string());
             }
             store_errno(&error)
@@ -363,13 +363,13 @@ impl Session {
             self.kernel.reclaim(ino);
             self.pages.begin_drop(ino);
             // Tell the store that the inode is in use, so that another mount can remove the name but not the inode.
-            self.flush(ino, self.open_files.note(ino)).await?;
+            self.flush(ino, self.open_files.record_open(ino)).await?;
             self.pages.wait_until_dropped_or_blocked(ino).await;
         }
         let Some(node) = self.nodes.lock().get(&ino).cloned() else { return Ok(()) };
         self.flush(ino, node.last_record.load(Ordering::Acquire)).await?;
         if revocation.to.is_none() {
-            *node.seen_change.lock() = self.last_change(ino).0;
+            *node.last_seen_change.lock() = self.last_change(ino).0;
             *node.cache.lock() = None;
         }
         Ok(())
@@ -412,7 +412,7 @@ impl Session {
             let Some(cache) = node.cache.lock().clone() else { continue };
             // This lock prevents writes until the blocks are dropped.
             if let Some(_unchanged) = node.lock.acquire_cached(Mode::Shared)
-                && node.is_written(self.log.written())
+                && node.is_written(self.log.last_written())
             {
                 cache.lock().forget_blocks();
             } else {
@@ -451,7 +451,7 @@ pub(super) fn lock_errno(what: impl Display, error: &AcquireError) -> Errno {
 /// Converts a store error to an errno.
 pub(crate) fn store_errno(error: &StoreError) -> Errno {
     // Another mount has the lock, or has recovered this session.
-    if matches!(error, StoreError::Refused(Refusal::Denied(_))) {
+    if matches!(error, StoreError::Rejected(Refusal::Denied(_))) {
         return INTERRUPTED;
     }
     tracing::warn!("a file operation failed: {error}");

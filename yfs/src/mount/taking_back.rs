@@ -48,9 +48,9 @@ pub(super) struct Suspended {
     /// For each file, the last record of its locks that the store may be missing.
     unconfirmed: BTreeMap<Ino, Record>,
     /// Files whose list in the store may differ from the locks that their holders believe they have.
-    refused: BTreeSet<Ino>,
+    rejected: BTreeSet<Ino>,
     /// The mount's loss count before the replay.
-    losses: u64,
+    loss_count: u64,
 }
 
 impl Mount {
@@ -62,16 +62,21 @@ impl Mount {
         let suspended = suspended.get_or_insert_with(|| {
             let files = self.handles.writable_files().into_iter().chain(locked.iter().copied());
             let files = files.map(|ino| (ino, ended.last_change(ino))).collect();
-            Suspended { files, unconfirmed: BTreeMap::new(), refused: BTreeSet::new(), losses: self.losses.count() }
+            Suspended {
+                files,
+                unconfirmed: BTreeMap::new(),
+                rejected: BTreeSet::new(),
+                loss_count: self.losses.count(),
+            }
         });
         let (unconfirmed, stale) = ended.log.unconfirmed_locks();
         suspended.unconfirmed.extend(unconfirmed);
-        suspended.refused.extend(stale);
+        suspended.rejected.extend(stale);
         if ended.lock_cluster != next.lock_cluster {
             // Tokens from two different lock services cannot be compared.
-            suspended.refused.extend(&locked);
+            suspended.rejected.extend(&locked);
         }
-        suspended.unconfirmed.retain(|ino, _| locked.contains(ino) && !suspended.refused.contains(ino));
+        suspended.unconfirmed.retain(|ino, _| locked.contains(ino) && !suspended.rejected.contains(ino));
     }
 
     /// Reclaims each file lock, or marks it as lost. If this is cancelled, the next session tries again.
@@ -93,7 +98,9 @@ impl Mount {
 
     /// Makes one attempt at the three steps in the module documentation. The caller can retry after an error.
     async fn try_reclaim_files(&self, session: &Session) -> Result<(), Errno> {
-        let Some(Suspended { files, unconfirmed, refused, losses }) = self.suspended.lock().clone() else {
+        let Some(Suspended { files, unconfirmed, rejected: refused, loss_count: losses }) =
+            self.suspended.lock().clone()
+        else {
             return Ok(());
         };
 
@@ -141,8 +148,8 @@ impl Mount {
         has_lost_changes: bool,
     ) -> Result<bool, Errno> {
         let Some(found) = session.inspect(ino).await? else { return Ok(false) };
-        let changed = Some(found.inode.changed);
-        let (owners, has_writer) = self.lock_owners.lock().of(ino);
+        let changed = Some(found.inode.changed_at);
+        let (owners, has_writer) = self.lock_owners.lock().owners_of(ino);
 
         // A file that was not cached may have changed during the session, which only matters for its pages.
         let has_conflicting_change = changed != last_change && (was_cached || self.pages.may_have_pages(ino));
@@ -151,7 +158,7 @@ impl Mount {
 
         // Reclaiming counts as using the file, which can stop another mount's replay, so only do it for a lock that is
         // still listed.
-        let is_listed = owners.iter().any(|owner| found.ranges.lists(*owner));
+        let is_listed = owners.iter().any(|owner| found.ranges.has_owner(*owner));
         let has_all_locks = if is_listed { session.reclaim_locks(ino, changed).await? } else { owners.is_empty() };
         Ok(has_all_locks && !has_conflicting_change && !would_confirm_loss)
     }
@@ -173,6 +180,6 @@ impl Session {
         };
         held.check()?;
         let has_all_locks = self.adopt_locks(&held)?;
-        Ok(has_all_locks && Some(held.inode().changed) == changed)
+        Ok(has_all_locks && Some(held.inode().changed_at) == changed)
     }
 }

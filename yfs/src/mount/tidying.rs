@@ -23,7 +23,7 @@ use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
 use crate::model::inode::Ino;
 use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS};
-use crate::model::service::{Ask, StoreAnswer};
+use crate::model::service::{Query, StoreAnswer};
 
 /// A file is tidied once it has been unchanged for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
@@ -45,7 +45,7 @@ pub(super) struct Untidy(Mutex<BTreeMap<Ino, UntidyFile>>);
 struct UntidyFile {
     windows: BTreeMap<u32, Window>,
     /// The last window that was tidied. We resume after it, so that every window gets its turn.
-    tidied: u32,
+    last_tidied_window: u32,
     last_change: Instant,
 }
 
@@ -60,7 +60,8 @@ impl UntidyFile {
     /// The numbers of the windows that are due, starting after the last one that was tidied.
     fn due_windows(&self, now: Instant, is_urgent: bool) -> impl Iterator<Item = u32> {
         let are_all_due = is_urgent || now - self.last_change >= QUIET_PERIOD;
-        let in_turn = self.windows.range(self.tidied + 1..).chain(self.windows.range(..=self.tidied));
+        let in_turn =
+            self.windows.range(self.last_tidied_window + 1..).chain(self.windows.range(..=self.last_tidied_window));
         in_turn.filter(move |(_, window)| are_all_due || window.is_overdue(now)).map(|(number, _)| *number)
     }
 }
@@ -74,7 +75,7 @@ impl Window {
 
 impl Untidy {
     /// Records a change to the blocks from `first` to `last`.
-    pub(super) fn note(&self, ino: Ino, first: u32, last: u32) {
+    pub(super) fn note_change(&self, ino: Ino, first: u32, last: u32) {
         for window in first / EXTENT_MAX_BLOCKS..=last / EXTENT_MAX_BLOCKS {
             self.add(ino, window, Some(0));
         }
@@ -84,7 +85,11 @@ impl Untidy {
     fn add(&self, ino: Ino, window: u32, written_bytes: Option<usize>) {
         let mut files = self.0.lock();
         let now = Instant::now();
-        let noted = files.entry(ino).or_insert(UntidyFile { windows: BTreeMap::new(), tidied: 0, last_change: now });
+        let noted = files.entry(ino).or_insert(UntidyFile {
+            windows: BTreeMap::new(),
+            last_tidied_window: 0,
+            last_change: now,
+        });
         let window = noted.windows.entry(window).or_insert(Window { first_change: now, written_bytes: 0 });
         if let Some(bytes) = written_bytes {
             window.written_bytes += bytes;
@@ -103,7 +108,7 @@ impl Untidy {
 
         for (ino, window) in &due {
             let Some(noted) = files.get_mut(ino) else { continue };
-            noted.tidied = *window;
+            noted.last_tidied_window = *window;
             noted.windows.remove(window);
             if noted.windows.is_empty() {
                 files.remove(ino);
@@ -126,7 +131,7 @@ impl Session {
         if from < size && size >= start_of(EXTENT_MIN_BLOCKS) && self.copies.has_database() {
             for block in [from, to].into_iter().filter(|edge| (1..size).contains(edge)).map(block_of) {
                 let last = (block + EXTENT_MAX_BLOCKS - 1).min(block_of(size));
-                self.untidy.note(ino, block.saturating_sub(EXTENT_MAX_BLOCKS - 1), last);
+                self.untidy.note_change(ino, block.saturating_sub(EXTENT_MAX_BLOCKS - 1), last);
             }
         }
     }
@@ -181,16 +186,16 @@ impl Session {
         self.check_space()?;
         self.log.flush_without_timeout(self.last_record(ino)).await?;
         let grant = self.hold_data(ino, Mode::Exclusive).await?.grant();
-        let StoreAnswer::Untidy(pieces) = self.fetch_under(&grant, Ask::Untidy { ino, window }).await? else {
+        let StoreAnswer::Untidy(pieces) = self.fetch_under(&grant, Query::Untidy { ino, window }).await? else {
             return Err(Errno::IO);
         };
         let (Some((first, _)), Some((last, count))) = (pieces.first(), pieces.last()) else { return Ok(()) };
         self.load_part(&grant, *first, last + count, Urgency::Background).await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
         held.check()?;
-        let changed = held.cache().inode.changed;
+        let changed = held.cache().inode.changed_at;
         // Every change to a file advances this time, so if the cache has the last change, it has them all.
-        let cache = Some(grant.cache.lock()).filter(|cache| cache.inode.changed == changed);
+        let cache = Some(grant.cache.lock()).filter(|cache| cache.inode.changed_at == changed);
         let extents =
             cache.and_then(|cache| pieces.iter().map(|(first, count)| cache.to_extent(*first, *count)).collect());
         match extents {

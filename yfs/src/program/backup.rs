@@ -38,10 +38,10 @@ use crate::client::primary::{Extents, StoreClient};
 use crate::client::reader::Reader;
 use crate::model::change::ExtentId;
 use crate::model::limits::OPERATION_TIMEOUT;
-use crate::plural::counted;
+use crate::plural::count_with_noun;
 use crate::store::database::{Database, FILE};
 use crate::store::extents::{self, ExtentDir};
-use crate::store::state::checkpoints::Saved;
+use crate::store::state::checkpoints::HeadRow;
 
 /// Name of the file that holds the id. It is locked while a command is using the directory.
 const ID_FILE: &str = "file-system";
@@ -173,7 +173,7 @@ async fn save(
     drop(progress);
 
     let copy = async {
-        let contents = Arc::new(blocking(move || Contents::read(&path)).await.map_err(in_dir)?);
+        let contents = Arc::new(run_blocking(move || Contents::read(&path)).await.map_err(in_dir)?);
         let saved = check_new_database(dir, &contents, earlier.as_ref())?;
         let (copied, lost) = copy_extents(&contents, &extents, copies).await?;
         Ok::<_, String>((contents, saved, copied, lost))
@@ -194,8 +194,8 @@ async fn save(
     }
 
     let problems = [contents.describe_affected_files(&lost).map_err(in_dir)?, contents.problems.clone()].concat();
-    let files = counted(saved.totals.inodes, "file");
-    let all = counted(contents.extents.len(), "extent");
+    let files = count_with_noun(saved.totals.inodes, "file");
+    let all = count_with_noun(contents.extents.len(), "extent");
     let mut summary = format!("saved {files} to {}; copied {copied} of {all}", dir.display());
     if !problems.is_empty() {
         summary += "; some data is damaged (see above)";
@@ -227,7 +227,7 @@ async fn keep_alive(reader: &Reader) -> ! {
 }
 
 /// Returns the new database's head. Fails if it is damaged, or older than the earlier backup.
-fn check_new_database(dir: &Path, new: &Contents, earlier: Option<&Contents>) -> Result<Saved, String> {
+fn check_new_database(dir: &Path, new: &Contents, earlier: Option<&Contents>) -> Result<HeadRow, String> {
     let Contents { saved: Some(saved), damage: None, .. } = new else {
         return Err(format!(
             "the new backup's database in {} was corrupted on disk; check the disk, then run the backup again",
@@ -301,7 +301,7 @@ async fn copy_extent(
     let lacking = contents.missing_blocks(extent, &blocks);
     let has_new_blocks = lacking != wanted;
     if has_new_blocks {
-        let put = blocking(move || dir.put_blocks(extent, &blocks)).await;
+        let put = run_blocking(move || dir.put_blocks(extent, &blocks)).await;
         put.map_err(|error| format!("cannot write file data to the backup (extent {extent}): {error}"))?;
     }
     let lost = if lacking.is_empty() { None } else { Some(extent) };
@@ -363,6 +363,6 @@ fn preserve_backup(dir: &Path, kept: &Path, extents: &[ExtentId]) -> io::Result<
     [kept, dir].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     spawn_blocking(work).await?
 }

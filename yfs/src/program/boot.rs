@@ -51,8 +51,8 @@ pub(super) async fn start(
         let result = match timeout(SLOW_ATTEMPT, &mut attempt).await {
             Ok(result) => result,
             Err(_) => {
-                let locks = super::mount::list(&settings.locks);
-                let store = super::mount::list(&settings.store);
+                let locks = super::mount::join_endpoints(&settings.locks);
+                let store = super::mount::join_endpoints(&settings.store);
                 report(format!(
                     "a majority of the store's members ({store}) and of the lock servers ({locks}) must be reachable"
                 ));

@@ -23,7 +23,7 @@ use crate::model::change::{Command, ExtentId};
 use crate::model::inode::Ino;
 use crate::model::limits::{OPERATION_TIMEOUT, VERIFIED_MAX};
 use crate::model::service::Marker;
-use crate::plural::counted;
+use crate::plural::count_with_noun;
 use crate::store::sole_writer::{SHARED_OBJECT, shared_directory_message};
 use crate::store::state::check::{Checker, PROBLEMS_MAX};
 
@@ -131,7 +131,7 @@ async fn check_data(
         )
     }));
     if bad_copies > 0 {
-        let copies = counted(bad_copies, "missing or damaged extent replica");
+        let copies = count_with_noun(bad_copies, "missing or damaged extent replica");
         PROGRAM.warn(&format!("found {copies}; the members will repair this automatically"));
     }
     Ok(problems)

@@ -16,7 +16,7 @@ use crate::model::limits::EXTENT_MAX_BLOCKS;
 use crate::model::paths::Paths;
 use crate::store::extents::Blocks;
 use crate::store::state::check::Checker;
-use crate::store::state::checkpoints::Saved;
+use crate::store::state::checkpoints::HeadRow;
 use crate::store::state::image::Object;
 use crate::store::state::keys::{self, Key, Part};
 use crate::store::{database, extents};
@@ -27,7 +27,7 @@ const _: () = assert!(EXTENT_MAX_BLOCKS <= u64::BITS);
 pub(super) struct Contents {
     path: PathBuf,
     /// `None` if that row is lost.
-    pub(super) saved: Option<Saved>,
+    pub(super) saved: Option<HeadRow>,
     /// The extents that files refer to, each with its file and a bit mask of the blocks that the file uses.
     pub(super) extents: BTreeMap<ExtentId, (Ino, u64)>,
     /// The first damage found in the file.
@@ -56,7 +56,7 @@ impl Contents {
             // The head is the row that holds the file system's global state, such as its id. An object is a row that
             // holds part of an inode.
             if key == keys::HEAD {
-                contents.saved = Some(Saved::decode(&value).map_err(io::Error::other)?);
+                contents.saved = Some(HeadRow::decode(&value).map_err(io::Error::other)?);
             } else if let Some((key, object)) = object(&key, &value)
                 && let Some(run) = object.run()
             {
@@ -111,7 +111,10 @@ impl Contents {
             }
             Ok(())
         })?;
-        Ok(files.into_iter().map(|ino| format!("{}: some of its data is missing or damaged", paths.of(ino))).collect())
+        Ok(files
+            .into_iter()
+            .map(|ino| format!("{}: some of its data is missing or damaged", paths.path_of(ino)))
+            .collect())
     }
 }
 

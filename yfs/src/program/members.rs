@@ -18,7 +18,7 @@ use crate::model::change::ExtentId;
 use crate::model::inode::Ino;
 use crate::model::limits::{OPERATION_TIMEOUT, REFRESH_INTERVAL, VERIFIED_MAX};
 use crate::model::service::MemberChange;
-use crate::plural::counted;
+use crate::plural::count_with_noun;
 
 /// Maximum number of files to list when refusing a change.
 const LISTED_FILES_MAX: usize = 10;
@@ -115,7 +115,7 @@ async fn verify_other_copies(
     // The extents with no known good copy, each with its file. Those in the bucket do not depend on any member.
     let mut unproven: BTreeMap<ExtentId, Ino> = check::check_rows(reader).await?.extents().into_iter().collect();
     if let Some(bucket) = &bucket {
-        unproven.retain(|extent, _| !bucket.has(*extent));
+        unproven.retain(|extent, _| !bucket.contains(*extent));
     }
 
     let mut progress = Progress::new("extents found on other members", Some(unproven.len() as u64));
@@ -145,8 +145,8 @@ async fn verify_other_copies(
     Err(format!(
         "this change would lose data, because no other running member has a copy of {} in {} (inodes: {}); \
          start all members and let them catch up, or pass --accept-data-loss to discard this data permanently",
-        counted(unproven.len(), "extent"),
-        counted(files.len(), "file"),
+        count_with_noun(unproven.len(), "extent"),
+        count_with_noun(files.len(), "file"),
         named.join(", ")
     ))
 }
@@ -185,7 +185,8 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
             }
 
             if said_at.elapsed() >= PROGRESS_INTERVAL {
-                let missing = status.missing_extents.map_or("its extents".into(), |count| counted(count, "extent"));
+                let missing =
+                    status.missing_extents.map_or("its extents".into(), |count| count_with_noun(count, "extent"));
                 PROGRAM.warn(&format!(
                     "waiting for member {id} to copy {missing}; if this makes no progress, run 'yfs check --data'"
                 ));

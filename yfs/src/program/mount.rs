@@ -105,11 +105,11 @@ fn read_certificates_on_hangup(mut hangups: Signal, settings: &MountSettings) {
 
 /// The mount's source as written in `/etc/fstab`, which is how `mount -a` sees that it is mounted.
 fn source(settings: &MountSettings) -> String {
-    format!("{}/{}", list(&settings.locks), list(&settings.store))
+    format!("{}/{}", join_endpoints(&settings.locks), join_endpoints(&settings.store))
 }
 
 /// Formats addresses as a comma-separated list.
-pub(super) fn list(endpoints: &[Endpoint]) -> String {
+pub(super) fn join_endpoints(endpoints: &[Endpoint]) -> String {
     endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 

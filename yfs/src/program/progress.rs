@@ -11,7 +11,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// One step of a command. A step that finishes quickly prints nothing.
 #[derive(Debug)]
 pub(super) struct Progress {
-    what: &'static str,
+    label: &'static str,
     done: u64,
     total: Option<u64>,
     shown_at: Instant,
@@ -24,7 +24,7 @@ impl Progress {
     /// `what` describes the unit and the work, as in "extents copied".
     pub(super) fn new(what: &'static str, total: Option<u64>) -> Self {
         let is_terminal = std::io::stderr().is_terminal();
-        Progress { what, done: 0, total, shown_at: Instant::now(), is_terminal, has_line: false }
+        Progress { label: what, done: 0, total, shown_at: Instant::now(), is_terminal, has_line: false }
     }
 
     pub(super) fn add(&mut self, count: u64) {
@@ -33,7 +33,7 @@ impl Progress {
             return;
         }
         let total = self.total.map(|total| format!(" of {total}")).unwrap_or_default();
-        let line = format!("{}{total} {}", self.done, self.what);
+        let line = format!("{}{total} {}", self.done, self.label);
         daemon::output::stderr(if self.is_terminal { format!("\r{line}") } else { line + "\n" });
         self.shown_at = Instant::now();
         self.has_line = self.is_terminal;

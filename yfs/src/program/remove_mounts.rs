@@ -20,7 +20,7 @@ async fn remove(flags: AccessFlags) -> Result<ExitCode, String> {
     )?;
     let store = StoreClient::new(endpoints, tls).ok_or("no store addresses; pass --store or set YFS_STORE")?;
     for mount in &primary.mounts {
-        let remove = Command::Remove { locks: primary.locks, session: mount.session };
+        let remove = Command::Remove { lock_cluster: primary.lock_cluster, session: mount.session };
         store.execute(&remove).await.map_err(|error| error.to_string())?;
         PROGRAM.announce(&format!("removed the mount at {}\n", mount.place));
     }

@@ -18,10 +18,10 @@ use super::progress::Progress;
 use super::{PROGRAM, directories};
 use crate::model::change::ExtentId;
 use crate::model::limits::BLOCK_BYTES;
-use crate::plural::counted;
+use crate::plural::count_with_noun;
 use crate::store::database::{self, Database, FILE};
 use crate::store::extents::{self, ExtentDir};
-use crate::store::state::checkpoints::Saved;
+use crate::store::state::checkpoints::HeadRow;
 use crate::store::state::image::Image;
 use crate::store::state::keys;
 use crate::store::state::machine::Head;
@@ -101,7 +101,7 @@ fn create_data_dir(backup: &Path, work: &Path, settings: &NodeSettings) -> Resul
 
     // The new file system gets a random id. It continues from the backup's op, or from 1 if that number is lost.
     head.restore_as(rand::random(), &mut image);
-    let saved = Saved::new(contents.saved.as_ref().map_or(1, |saved| saved.op), &head, &image);
+    let saved = HeadRow::new(contents.saved.as_ref().map_or(1, |saved| saved.op), &head, &image);
     image.rows.set(keys::HEAD, Some(saved.encode()));
     database.write(&image.rows.freeze())?;
     database.rename(FILE)?;
@@ -120,7 +120,7 @@ fn create_data_dir(backup: &Path, work: &Path, settings: &NodeSettings) -> Resul
     let problems = [problems, contents.describe_affected_files(&lost)?, contents.problems].concat();
     let summary = format!(
         "restored {} into {}{}; start member {}, then add the other members with 'yfs members add'",
-        counted(saved.totals.inodes, "file"),
+        count_with_noun(saved.totals.inodes, "file"),
         data_dir.display(),
         if problems.is_empty() { "" } else { ", but the backup was damaged (see above)" },
         settings.member
@@ -168,10 +168,10 @@ fn copy_or_salvage(contents: &Contents, from: &Path, to: &Path) -> io::Result<(D
     salvage(from, to)
 }
 
-fn copy(from: &Path, to: &Path, saved: &Saved) -> io::Result<(Database, Image)> {
+fn copy(from: &Path, to: &Path, saved: &HeadRow) -> io::Result<(Database, Image)> {
     io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
     let database = Database::open(to)?;
-    let image = Image::new(Rows::on(database.read()?), saved.totals);
+    let image = Image::new(Rows::with_base(database.read()?), saved.totals);
     Ok((database, image))
 }
 

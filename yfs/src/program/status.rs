@@ -10,7 +10,7 @@ use crate::client::copies::Copies;
 use crate::client::member::Report;
 use crate::model::limits::SPACE_BYTES;
 use crate::model::service::{Details, MountStatus, StoreStatus};
-use crate::plural::counted;
+use crate::plural::count_with_noun;
 
 /// Queries all members for their status, and prints it as text or JSON. Fails if no member responds.
 pub(super) async fn run(flags: StatusFlags) -> ExitCode {
@@ -69,9 +69,9 @@ fn store_json(members: &[(String, Report)], newest: &Report) -> Value {
         "format": if upgraded.is_some() { 2 } else { 1 },
         "bucket": bucket,
         "space": {
-            "memory_used_bytes": status.used.memory,
+            "memory_used_bytes": status.used.memory_bytes,
             "memory_total_bytes": SPACE_BYTES,
-            "disk_used_bytes": status.used.disk,
+            "disk_used_bytes": status.used.disk_bytes,
             "files": totals.map(|totals| totals.inodes),
             "extent_bytes": totals.map(|totals| totals.extent_bytes),
             "extent_used_bytes": totals.map(|totals| totals.used_bytes),
@@ -113,7 +113,7 @@ fn member_line(endpoint: &str, (status, details): &Report) -> String {
     } else {
         match status.missing_extents {
             Some(0) => String::new(),
-            Some(missing) => format!(", copying {} from other members", counted(missing, "extent")),
+            Some(missing) => format!(", copying {} from other members", count_with_noun(missing, "extent")),
             None => ", has not checked for missing extents yet".into(),
         }
     };
@@ -153,7 +153,7 @@ fn space_with_database(details: &Details) -> String {
     let totals = details.totals;
     format!(
         "{}; metadata and small files: {} MiB (database: {} MiB); large files: {} MiB (extents: {} MiB)\n",
-        counted(totals.inodes, "file"),
+        count_with_noun(totals.inodes, "file"),
         totals.object_bytes >> 20,
         details.database_bytes >> 20,
         totals.used_bytes >> 20,
@@ -162,8 +162,8 @@ fn space_with_database(details: &Details) -> String {
 }
 
 fn space_without_database(status: &StoreStatus) -> String {
-    let memory = status.used.memory >> 20;
-    let disk = status.used.disk >> 20;
+    let memory = status.used.memory_bytes >> 20;
+    let disk = status.used.disk_bytes >> 20;
     format!(
         "metadata and small files: {memory} of {} MiB in memory; large files: {disk} MiB on disk\n",
         SPACE_BYTES >> 20

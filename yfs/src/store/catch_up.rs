@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use wire::{Endpoint, Tls};
 
 use super::database::{self, Database};
-use super::disk::{COPY_FILE, Files, Opened};
+use super::disk::{COPY_FILE, Files, OpenDatabase};
 use super::readers::READER_IDLE_MAX;
 use crate::client::member::Member;
 use crate::client::reader::Reader;
@@ -30,7 +30,7 @@ const SHORT_ROUND: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct CatchUp {
     files: Arc<Files>,
-    own: MemberId,
+    own_id: MemberId,
     /// The other members in the configuration.
     configured: Vec<Endpoint>,
     tls: Option<Tls>,
@@ -45,18 +45,18 @@ impl CatchUp {
         let configured = others.map(|(_, endpoint, _)| endpoint.clone()).collect();
         let own = settings.member;
         let tls = settings.tls.clone();
-        CatchUp { files, own, configured, tls, handle: OnceLock::new(), copied_bytes: Mutex::default() }
+        CatchUp { files, own_id: own, configured, tls, handle: OnceLock::new(), copied_bytes: Mutex::default() }
     }
 
     /// `None` if the member needs no copy.
     pub(super) fn copied_bytes(&self) -> Option<u64> {
-        self.files.wanted().map(|_| *self.copied_bytes.lock())
+        self.files.wanted_marker().map(|_| *self.copied_bytes.lock())
     }
 
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             sleep(POLL_INTERVAL).await;
-            let Some(marker) = self.files.wanted() else { continue };
+            let Some(marker) = self.files.wanted_marker() else { continue };
             let mut is_copied = false;
             for source in self.sources() {
                 let copied = self.copy_from(&source, marker).await;
@@ -83,7 +83,7 @@ impl CatchUp {
         let Some(view) = self.handle.get().and_then(|handle| handle.status().view.clone()) else {
             return self.configured.clone();
         };
-        let mut others: Vec<_> = view.slots.iter().filter(|slot| slot.member != self.own).collect();
+        let mut others: Vec<_> = view.slots.iter().filter(|slot| slot.member != self.own_id).collect();
         others.sort_by_key(|slot| slot.member == view.primary);
         others.iter().filter_map(|slot| slot.address.parse().ok()).collect()
     }
@@ -123,7 +123,7 @@ impl CatchUp {
                 }
             }
 
-            let copy = Opened::new(database.clone()).map_err(problem)?;
+            let copy = OpenDatabase::new(database.clone()).map_err(problem)?;
             if copy.marker.op > last_op {
                 advanced_at = Instant::now();
             }
@@ -138,13 +138,13 @@ impl CatchUp {
 
     /// Offers a copy to the replica, and waits. Returns `true` once the replica no longer needs a copy, or `false`
     /// after withdrawing a copy that is too old. `advanced_at` is when a round last brought a newer op.
-    async fn offer(&self, copy: Opened, advanced_at: Instant) -> Result<bool, String> {
+    async fn offer(&self, copy: OpenDatabase, advanced_at: Instant) -> Result<bool, String> {
         let copied = copy.marker;
         self.files.set_copy(Some(copy));
         loop {
             sleep(POLL_INTERVAL).await;
             let is_late = advanced_at.elapsed() > READER_IDLE_MAX / 2;
-            let Some(wanted) = self.files.wanted() else { return Ok(true) };
+            let Some(wanted) = self.files.wanted_marker() else { return Ok(true) };
             if is_late {
                 return Err("timed out waiting for this member to load the copied database".into());
             }

@@ -25,10 +25,10 @@ const PAUSE_FACTOR: u32 = 30;
 pub(super) struct Copier {
     handle: Handle,
     dir: Arc<ExtentDir>,
-    all: Copies,
+    copies: Copies,
     primary: StoreClient,
     /// Number of extents that the member should have but is missing. `None` before the first comparison.
-    missing: Mutex<Option<u64>>,
+    missing_extents: Mutex<Option<u64>>,
     /// Whether the last comparison stopped early because the disk is full.
     is_full: AtomicBool,
     /// The directory has had every extent that files referred to as of this op.
@@ -42,16 +42,16 @@ impl Copier {
         Copier {
             handle,
             dir,
-            all,
+            copies: all,
             primary,
-            missing: Mutex::default(),
+            missing_extents: Mutex::default(),
             is_full: AtomicBool::new(false),
             complete_op: AtomicU64::new(0),
         }
     }
 
-    pub(super) fn missing(&self) -> Option<u64> {
-        *self.missing.lock()
+    pub(super) fn missing_extents(&self) -> Option<u64> {
+        *self.missing_extents.lock()
     }
 
     pub(super) fn complete_op(&self) -> u64 {
@@ -59,7 +59,7 @@ impl Copier {
     }
 
     fn on_copied(&self) {
-        if let Some(missing) = &mut *self.missing.lock() {
+        if let Some(missing) = &mut *self.missing_extents.lock() {
             *missing -= 1;
         }
     }
@@ -73,7 +73,7 @@ impl Copier {
         loop {
             let status = self.handle.status();
             // A complete directory stays complete until there is a new op or it loses an extent.
-            let inputs = (status.last.op, status.executed_op, self.dir.losses());
+            let inputs = (status.last.op, status.executed_op, self.dir.loss_count());
             let mut is_witness = false;
             if let Some(view) = &status.view {
                 is_witness = view.slot(self.handle.member()).is_some_and(|slot| slot.kind == Kind::Witness);
@@ -105,7 +105,7 @@ impl Copier {
     fn follow_members(&self, view: &View) {
         let members: Vec<Endpoint> = view.slots.iter().filter_map(|slot| slot.address.parse().ok()).collect();
         if !members.is_empty() {
-            self.all.set_members(&members);
+            self.copies.set_members(&members);
             self.primary.set_members(members);
         }
     }
@@ -134,7 +134,7 @@ impl Copier {
             }
         }
 
-        *self.missing.lock() = Some(0);
+        *self.missing_extents.lock() = Some(0);
         for some in self.dir.present().chunks(EXTENTS_PER_QUERY_MAX) {
             let began = Instant::now();
             let Ok(unused) = self.primary.unneeded(some).await else { return false };
@@ -172,7 +172,7 @@ impl Copier {
         let Ok((unused, missing, time)) = tokio::task::spawn_blocking(compare).await else { return false };
         *pause = INTERVAL.max(time * PAUSE_FACTOR);
         deletions.propose(unused);
-        *self.missing.lock() = Some(missing.len() as u64);
+        *self.missing_extents.lock() = Some(missing.len() as u64);
         self.copy_missing(&missing).await
     }
 
@@ -189,7 +189,7 @@ impl Copier {
             }
 
             // If this member is lagging, its files may refer to extents that the others have already removed.
-            let Some(data) = self.all.get(*extent, 0, u32::MAX).await else { continue };
+            let Some(data) = self.copies.get(*extent, 0, u32::MAX).await else { continue };
             let dir = Arc::clone(&self.dir);
             let extent = *extent;
             match tokio::task::spawn_blocking(move || dir.put(extent, &data)).await {

@@ -91,25 +91,25 @@ impl Database {
 }
 
 impl Checkpoint {
-    fn verified(&self, key: &[u8], stored: &[u8]) -> Bytes {
+    fn verified_value(&self, key: &[u8], stored: &[u8]) -> Bytes {
         value_of(key, stored).unwrap_or_else(|| self.fail("a row has a bad checksum"))
     }
 
     fn fail(&self, problem: impl Display) -> ! {
-        crash_process(&unreadable(&self.database.path, problem))
+        crash_process(&unreadable_message(&self.database.path, problem))
     }
 }
 
 impl Base for Checkpoint {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         let found = self.table.get(key).unwrap_or_else(|error| self.fail(error))?;
-        Some(self.verified(key, found.value()))
+        Some(self.verified_value(key, found.value()))
     }
 
     fn range(&self, from: &[u8], to: &[u8], order: Order) -> RowIterator<'_> {
         let rows = self.table.range(from..to).unwrap_or_else(|error| self.fail(error)).map(|row| {
             let (key, value) = row.unwrap_or_else(|error| self.fail(error));
-            (Bytes::copy_from_slice(key.value()), self.verified(key.value(), value.value()))
+            (Bytes::copy_from_slice(key.value()), self.verified_value(key.value(), value.value()))
         });
         match order {
             Order::Ascending => Box::new(rows),
@@ -170,7 +170,7 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     fs::remove_file(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
+pub(super) fn unreadable_message(path: &Path, problem: impl Display) -> String {
     format!(
         "cannot read the database {}: {problem}; if the file is damaged, move it aside and restart the member to \
          fetch a new copy (or restore a backup if this is the only member)",

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::database::{self, Checkpoint, Database, FILE, crash_process, unreadable};
-use super::state::checkpoints::{Disk, Saved};
+use super::database::{self, Checkpoint, Database, FILE, crash_process, unreadable_message};
+use super::state::checkpoints::{Disk, HeadRow};
 use super::state::keys;
 use super::state::rows::{Base, Changes, Order};
 use crate::model::service::Marker;
@@ -45,16 +45,16 @@ pub(super) struct Files {
     dir: PathBuf,
     inner: Mutex<Inner>,
     /// A complete copy of another member's database. It stays locked while it becomes the member's own.
-    copy: Mutex<Option<Opened>>,
+    copy: Mutex<Option<OpenDatabase>>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     /// The file is opened on first use, once `rsm` has locked the directory.
     is_loaded: bool,
-    own: Option<Opened>,
+    own: Option<OpenDatabase>,
     /// The marker for which the member needs a copy.
-    wanted: Option<Marker>,
+    wanted_marker: Option<Marker>,
     followers: Vec<Weak<Follower>>,
     /// When the checkpoint that is being written was started.
     writing_since: Option<Instant>,
@@ -62,7 +62,7 @@ struct Inner {
 
 /// A database and its latest checkpoint.
 #[derive(Clone, Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenDatabase {
     database: Database,
     checkpoint: Arc<Checkpoint>,
     pub(super) marker: Marker,
@@ -72,11 +72,11 @@ pub(super) struct Opened {
 /// longer follow.
 pub(super) type Follower = Mutex<Option<(Arc<Checkpoint>, BTreeSet<Bytes>)>>;
 
-impl Opened {
+impl OpenDatabase {
     pub(super) fn new(database: Database) -> io::Result<Self> {
         let checkpoint = database.read()?;
-        let marker = Saved::read(&*checkpoint).map_err(io::Error::other)?.marker();
-        Ok(Opened { database, checkpoint, marker })
+        let marker = HeadRow::read(&*checkpoint).map_err(io::Error::other)?.marker();
+        Ok(OpenDatabase { database, checkpoint, marker })
     }
 }
 
@@ -100,17 +100,17 @@ impl Files {
     }
 
     /// The marker for which the member needs a copy.
-    pub(super) fn wanted(&self) -> Option<Marker> {
-        self.inner.lock().wanted
+    pub(super) fn wanted_marker(&self) -> Option<Marker> {
+        self.inner.lock().wanted_marker
     }
 
     /// Forgets that a copy is needed. The replica asks again if it still needs one.
     pub(super) fn forget_wanted(&self) {
-        self.inner.lock().wanted = None;
+        self.inner.lock().wanted_marker = None;
     }
 
     /// Offers a complete copy to the replica, or withdraws it. Returns the previous copy if it was not used.
-    pub(super) fn set_copy(&self, copy: Option<Opened>) -> Option<Opened> {
+    pub(super) fn set_copy(&self, copy: Option<OpenDatabase>) -> Option<OpenDatabase> {
         std::mem::replace(&mut self.copy.lock(), copy)
     }
 
@@ -131,15 +131,15 @@ impl Files {
                 [FIRST_CHECKPOINT_FILE, COPY_FILE]
                     .into_iter()
                     .try_for_each(|name| database::remove(&self.path(name)))?;
-                fs::exists(&path)?.then(|| Opened::new(Database::open(&path)?)).transpose()
+                fs::exists(&path)?.then(|| OpenDatabase::new(Database::open(&path)?)).transpose()
             };
-            inner.own = load().unwrap_or_else(|error| crash_process(&unreadable(&path, error)));
+            inner.own = load().unwrap_or_else(|error| crash_process(&unreadable_message(&path, error)));
         }
         inner
     }
 
     /// Installs a complete database as the member's own.
-    fn install(&self, mut new: Opened) -> io::Result<Arc<Checkpoint>> {
+    fn install(&self, mut new: OpenDatabase) -> io::Result<Arc<Checkpoint>> {
         let own = self.loaded().own.as_ref().map(|own| own.marker.id);
         if let Some(id) = own.filter(|id| *id != new.marker.id) {
             let kept = self.path(&format!("state.{id:032x}"));
@@ -151,7 +151,7 @@ impl Files {
             fs::rename(self.path(FILE), kept)?;
         }
         new.database.rename(FILE)?;
-        let new = Opened::new(new.database)?;
+        let new = OpenDatabase::new(new.database)?;
         let checkpoint = Arc::clone(&new.checkpoint);
         let mut inner = self.inner.lock();
         for follower in inner.followers.drain(..).filter_map(|follower| follower.upgrade()) {
@@ -169,10 +169,10 @@ impl Files {
         let Some(database) = own else {
             let database = Database::create(&self.path(FIRST_CHECKPOINT_FILE))?;
             database.write(changes)?;
-            return self.install(Opened::new(database)?);
+            return self.install(OpenDatabase::new(database)?);
         };
         database.write(changes)?;
-        let own = Opened::new(database)?;
+        let own = OpenDatabase::new(database)?;
         let checkpoint = Arc::clone(&own.checkpoint);
         let followers = {
             let mut inner = self.inner.lock();
@@ -240,7 +240,7 @@ impl Files {
 
         // `bytes` is the size of the live data. The file counts as mostly empty if that fills at most a quarter of it,
         // not counting the slack.
-        let bytes = Saved::read(&*own.checkpoint).map_err(io::Error::other)?.totals.object_bytes;
+        let bytes = HeadRow::read(&*own.checkpoint).map_err(io::Error::other)?.totals.object_bytes;
         if bytes > COMPACTED_MAX_BYTES || self.size_bytes() < 4 * bytes + SLACK_BYTES {
             return Ok(());
         }
@@ -251,7 +251,7 @@ impl Files {
         let write = || {
             let database = Database::create(&self.path(FIRST_CHECKPOINT_FILE))?;
             database.write(rows.iter().map(|(key, value)| (key, value)))?;
-            Opened::new(database)
+            OpenDatabase::new(database)
         };
         match write() {
             Ok(new) => self.install(new).map(drop),
@@ -305,7 +305,7 @@ impl Disk for MemberDisk {
         let has_copy = self.files.copy.lock().as_ref().is_some_and(|copy| copy.marker.includes(marker));
         let is_ready = has_copy || self.open(marker).is_some();
         if !is_ready {
-            self.files.inner.lock().wanted = Some(marker);
+            self.files.inner.lock().wanted_marker = Some(marker);
         }
         is_ready
     }
@@ -378,7 +378,7 @@ mod tests {
         store.checkpoint();
         store.finish_checkpoint(true);
         fs::copy(files.path(FILE), files.path(COPY_FILE)).expect("copied");
-        let after_crash = Database::open(&files.path(COPY_FILE)).and_then(Opened::new).expect("opened");
+        let after_crash = Database::open(&files.path(COPY_FILE)).and_then(OpenDatabase::new).expect("opened");
         assert_eq!(
             (after_crash.marker, after_crash.checkpoint.get(&[2])),
             (Marker { id: 7, op: 2 }, Some("kept".into()))

@@ -50,7 +50,7 @@ pub(crate) struct ExtentDir {
     id: CopyId,
     present: Mutex<BTreeSet<ExtentId>>,
     /// Number of extents that were found to be damaged or missing.
-    losses: AtomicU64,
+    loss_count: AtomicU64,
 }
 
 impl ExtentDir {
@@ -78,7 +78,7 @@ impl ExtentDir {
             }
             present.extend(parse(&name));
         }
-        Ok(ExtentDir { dir: dir.to_owned(), id, present: Mutex::new(present), losses: AtomicU64::new(0) })
+        Ok(ExtentDir { dir: dir.to_owned(), id, present: Mutex::new(present), loss_count: AtomicU64::new(0) })
     }
 
     pub(crate) fn id(&self) -> CopyId {
@@ -134,7 +134,7 @@ impl ExtentDir {
         self.check_room()?;
         let checksum = |(number, block)| if is_valid(number) { crc32c::crc32c(block) } else { !crc32c::crc32c(block) };
         let checksums: Vec<u8> = (0..).zip(data.chunks(BLOCK_BYTES)).map(checksum).flat_map(u32::to_le_bytes).collect();
-        write_durably(&self.dir, &name(extent), &[data, &checksums, &label(extent)])?;
+        write_durably(&self.dir, &name(extent), &[data, &checksums, &trailer(extent)])?;
         self.present.lock().insert(extent);
         Ok(())
     }
@@ -153,7 +153,7 @@ impl ExtentDir {
                 %error,
                 "cannot read file data from this member's disk; fetching a new copy from another member"
             );
-            self.losses.fetch_add(1, Ordering::Relaxed);
+            self.loss_count.fetch_add(1, Ordering::Relaxed);
         }
         None
     }
@@ -163,8 +163,8 @@ impl ExtentDir {
         self.get(extent, 0, u32::MAX).is_some()
     }
 
-    pub(crate) fn losses(&self) -> u64 {
-        self.losses.load(Ordering::Relaxed)
+    pub(crate) fn loss_count(&self) -> u64 {
+        self.loss_count.load(Ordering::Relaxed)
     }
 
     pub(crate) fn remove(&self, extent: ExtentId) -> io::Result<()> {
@@ -186,7 +186,7 @@ pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::
         let mut found = [0; LABEL_BYTES];
         file.read_exact_at(&mut found, (size - LABEL_BYTES) as u64)?;
         let (id, checksum) = found.split_at(LABEL_BYTES - CHECKSUM_BYTES);
-        if crc32c::crc32c(id).to_le_bytes() == checksum && label(extent) != found {
+        if crc32c::crc32c(id).to_le_bytes() == checksum && trailer(extent) != found {
             return Err(io::Error::other("the extent file contains another extent's data"));
         }
     }
@@ -219,7 +219,7 @@ pub(crate) fn split(data: &Bytes) -> Blocks {
 }
 
 /// The trailer of an extent's file, which identifies the extent.
-fn label(extent: ExtentId) -> Vec<u8> {
+fn trailer(extent: ExtentId) -> Vec<u8> {
     let id = [extent.mount.0, extent.number].map(u64::to_le_bytes).concat();
     [&id[..], &crc32c::crc32c(&id).to_le_bytes()].concat()
 }
@@ -305,7 +305,7 @@ mod tests {
         ExtentDir::open(dir.path()).and_then(|extents| extents.put(EXTENT, &data)).expect("stored");
         let path = dir.path().join(name(EXTENT));
         let older = [&data[..], &crc32c::crc32c(&data).to_le_bytes()].concat();
-        assert!(fs::read(&path).expect("read") == [older.clone(), label(EXTENT)].concat());
+        assert!(fs::read(&path).expect("read") == [older.clone(), trailer(EXTENT)].concat());
         fs::write(&path, older).expect("written");
         assert!(read(dir.path(), EXTENT, 0, 1).expect("read") == data[..]);
     }

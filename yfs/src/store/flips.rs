@@ -16,7 +16,7 @@ use super::database::{self, Database, FILE};
 use super::extents::{self, ExtentDir};
 use super::pages::{Found, walk_rows};
 use super::state::check::Checker;
-use super::state::image::{Image, Known, Object, Run};
+use super::state::image::{Image, Object, Run, StoredInode};
 use super::state::keys::{self, Key, Part};
 use super::state::rows::{Base, Order, Row};
 use super::state::salvage::Salvage;
@@ -37,7 +37,7 @@ struct Sample {
     rows: BTreeMap<Bytes, Bytes>,
     /// The offset and used length of each page that holds rows or children.
     leaves: Vec<(usize, usize)>,
-    inner: Vec<(usize, usize)>,
+    inner_pages: Vec<(usize, usize)>,
 }
 
 impl Sample {
@@ -71,16 +71,16 @@ impl Sample {
             Ok(())
         };
         walk_rows(&fs::File::open(path).expect("opened"), &mut note).expect("read");
-        Sample { bytes: fs::read(path).expect("read"), rows, leaves, inner }
+        Sample { bytes: fs::read(path).expect("read"), rows, leaves, inner_pages: inner }
     }
 
     /// Picks a bit in the header, an inner page, a leaf, or any page that was ever written.
-    fn bit(&self, seed: u64) -> usize {
+    fn pick_bit(&self, seed: u64) -> usize {
         let random = &mut Pcg64::seed_from_u64(seed);
         let written = self.bytes.chunks(PAGE_BYTES).enumerate().filter(|(_, page)| page[0] != 0);
         let written: Vec<_> = written.map(|(number, _)| (number * PAGE_BYTES, PAGE_BYTES)).collect();
         let kinds: [&[_]; 6] =
-            [&[(9, 1), (0, 32), (0, 320)], &self.inner, &self.inner, &self.leaves, &written, &written];
+            [&[(9, 1), (0, 32), (0, 320)], &self.inner_pages, &self.inner_pages, &self.leaves, &written, &written];
         let pages = kinds[random.random_range(0..kinds.len())];
         let (offset, bytes) = pages[random.random_range(0..pages.len())];
         8 * offset + random.random_range(0..8 * bytes)
@@ -129,13 +129,13 @@ fn y10_a_database_with_a_flipped_bit_gives_the_right_rows_or_an_error() {
     let path = dir.path().join("used");
     let mut errors = 0;
     for (index, sample) in (0..).zip(&samples) {
-        assert!(sample.inner.len() > 1, "the tree has three levels");
+        assert!(sample.inner_pages.len() > 1, "the tree has three levels");
         fs::write(&path, &sample.bytes).expect("written");
         assert!(use_database(&path, sample.rows.clone(), index).is_some());
     }
     for seed in seeds() {
         let sample = &samples[usize::from(seed % 4 < 2)];
-        sample.write_flipped(&path, sample.bit(seed));
+        sample.write_flipped(&path, sample.pick_bit(seed));
         errors += u64::from(use_database(&path, sample.rows.clone(), seed).is_none());
     }
     eprintln!("{errors} of {} flips gave an error", seeds().end);
@@ -163,7 +163,7 @@ fn the_database_of_a_backup_loses_no_row_to_a_flipped_bit() {
     let sample = Sample::new(dir.path(), true);
     let path = dir.path().join("used");
     for seed in seeds() {
-        sample.write_flipped(&path, sample.bit(seed));
+        sample.write_flipped(&path, sample.pick_bit(seed));
         let mut rows = Vec::new();
         let note = |row: Option<Row>| {
             rows.push(row.unwrap_or_else(|| panic!("seed {seed}: rows are lost")));
@@ -209,7 +209,7 @@ fn tree() -> Image {
         let dir = Ino(if number < 10 { (number - 1).max(1) } else { 1 + number % 4 });
         if number < 10 {
             inode.links += u32::from(number < 4);
-            inode.extra = Extra::Directory { parent: dir, entries: 30 + u64::from(number < 4), next_place: 200 };
+            inode.extra = Extra::Directory { parent: dir, entries: 30 + u64::from(number < 4), next_position: 200 };
         } else {
             inode.mode = FileType::RegularFile.as_raw_mode();
             inode.links = 1;
@@ -221,9 +221,9 @@ fn tree() -> Image {
                 image.write(ino, block, 0, &vec![number as u8; 300].into());
             }
         }
-        let entry = Object::Entry(Entry { ino, kind: inode.kind().as_raw_mode(), place: number });
+        let entry = Object::Entry(Entry { ino, kind: inode.kind().as_raw_mode(), position: number });
         image.set(Key::new(dir, Part::Entry(format!("{number:0200}").into())), (number > 1).then_some(entry));
-        image.set(Key::new(ino, Part::Inode), Some(Object::Inode(Box::new(Known { inode, lock: (1, 1) }))));
+        image.set(Key::new(ino, Part::Inode), Some(Object::Inode(Box::new(StoredInode { inode, lock: (1, 1) }))));
     }
     image
 }

@@ -30,7 +30,7 @@ type LastUsed = (Arc<Mutex<Reader>>, Instant);
 #[derive(Debug)]
 struct Reader {
     rows: Rows,
-    left: Remaining,
+    remaining: Remaining,
     follower: Option<Arc<Follower>>,
 }
 
@@ -47,7 +47,7 @@ impl Readers {
     /// many readers.
     pub(super) fn begin(&self, rows: Rows, follower: Option<Arc<Follower>>) -> Option<ReaderId> {
         let id = rand::random();
-        let reader = Reader { rows, left: Remaining::From(keys::HEAD), follower };
+        let reader = Reader { rows, remaining: Remaining::From(keys::HEAD), follower };
         let mut all = self.0.lock();
         (all.len() < READERS_MAX).then(|| all.insert(id, (Arc::new(Mutex::new(reader)), Instant::now()))).map(|_| id)
     }
@@ -81,13 +81,13 @@ impl Readers {
 
 impl Reader {
     fn next_page(&mut self) -> Option<Page> {
-        if let (Remaining::Nothing, Some(follower)) = (&self.left, &self.follower) {
+        if let (Remaining::Nothing, Some(follower)) = (&self.remaining, &self.follower) {
             let mut follower = follower.lock();
             let (checkpoint, changed) = follower.as_mut()?;
-            self.rows = Rows::on(checkpoint.clone());
-            self.left = Remaining::Keys(std::mem::take(changed));
+            self.rows = Rows::with_base(checkpoint.clone());
+            self.remaining = Remaining::Keys(std::mem::take(changed));
         }
-        let page = match &mut self.left {
+        let page = match &mut self.remaining {
             Remaining::From(from) => {
                 let rows = self.rows.range(from.clone(), keys::END, Order::Ascending);
                 let page = fill_page(rows.map(|(key, value)| (key, Some(value))));
@@ -103,7 +103,7 @@ impl Reader {
         };
         if page.is_last {
             self.rows = Rows::default();
-            self.left = Remaining::Nothing;
+            self.remaining = Remaining::Nothing;
         }
         Some(page)
     }

@@ -36,7 +36,7 @@ use crate::model::change::{Command, CopyId, Denial, Done, ExtentId};
 use crate::model::limits::{ASKS_MAX, COMMANDS_MAX, VERIFIED_MAX};
 use crate::model::receipts;
 use crate::model::service::{
-    self, Ask, Details, Fetch, Marker, MemberChange, MountStatus, ReaderId, Refusal, StoreAnswer, StoreService,
+    self, Details, Fetch, Marker, MemberChange, MountStatus, Query, ReaderId, Refusal, StoreAnswer, StoreService,
     StoreStatus,
 };
 use crate::program::PROGRAM;
@@ -82,7 +82,16 @@ pub(crate) async fn start(
         member.spawn(chores::run_primary_housekeeping(handle.clone(), Arc::clone(&readers)));
         member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
         member.spawn(sweeper::run(handle.clone(), deletions(), credentials));
-        let service = Service { handle, extents, copier, files, catch_up, readers, older, was_used: Arc::default() };
+        let service = Service {
+            handle,
+            extents,
+            copier,
+            files,
+            catch_up,
+            readers,
+            older_mounts: older,
+            was_used: Arc::default(),
+        };
         Ok(Mounts { service, connections: Arc::clone(member.counters()) })
     };
     let mut store = Store::new(Box::new(disk));
@@ -102,11 +111,11 @@ struct StoreFamilies;
 impl Families for StoreFamilies {
     async fn report(&self, page: &mut Page, handle: Option<&Handle>) {
         let Some(handle) = handle else { return };
-        let look = |store: &mut Store| (store.head().mounts.len(), store.used());
+        let look = |store: &mut Store| (store.head().mounts.len(), store.space_used());
         if let Some((mounts, used)) = handle.visit(look).await {
             page.value(&MOUNTS, mounts);
-            page.value(&MEMORY, used.memory);
-            page.value(&DISK, used.disk);
+            page.value(&MEMORY, used.memory_bytes);
+            page.value(&DISK, used.disk_bytes);
         }
     }
 }
@@ -142,7 +151,7 @@ struct Service {
     files: Arc<Files>,
     catch_up: Arc<CatchUp>,
     readers: Arc<Readers>,
-    older: Arc<OlderMounts>,
+    older_mounts: Arc<OlderMounts>,
     /// Whether the store is known to have had a mount.
     was_used: Arc<AtomicBool>,
 }
@@ -178,12 +187,12 @@ impl StoreService for Service {
             sleep(POLL_INTERVAL).await;
         }
         let commands = commands.into_iter().map(Vec::from).collect();
-        self.handle.submit_all(commands).await.into_iter().map(done).collect()
+        self.handle.submit_all(commands).await.into_iter().map(command_result).collect()
     }
 
     /// Answers a mount's queries, from a state that includes all changes made before the request.
     async fn fetch(self, _: Context, fetch: Fetch) -> Result<Vec<StoreAnswer>, Refusal> {
-        if fetch.asks.len() > 2 * ASKS_MAX || fetch.locks.len() > ASKS_MAX {
+        if fetch.queries.len() > 2 * ASKS_MAX || fetch.locks.len() > ASKS_MAX {
             return Err(Refusal::TooLarge);
         }
 
@@ -191,14 +200,14 @@ impl StoreService for Service {
         let claim = Command::Claim { mount: fetch.mount, locks: fetch.locks };
         let (head, image) =
             self.execute_and_inspect(&claim, |store| (store.head().clone(), store.image().clone())).await?;
-        let needs_plain_blocks = fetch.asks.iter().any(|ask| matches!(ask, Ask::Blocks { .. }));
+        let needs_plain_blocks = fetch.queries.iter().any(|ask| matches!(ask, Query::Blocks { .. }));
         // The answers may need disk I/O, which must not block this thread, since it serves all connections.
-        let answers = spawn_blocking(move || answers::answer(&head, &image, fetch.asks)).await;
+        let answers = spawn_blocking(move || answers::answer(&head, &image, fetch.queries)).await;
         let mut answers = answers.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::TooLarge)?;
 
         // A mount that supports patches sends `Ask::PatchedBlocks`. For other mounts, this member applies the patches.
         if needs_plain_blocks {
-            self.older.apply_patches(&mut answers).await?;
+            self.older_mounts.apply_patches(&mut answers).await?;
         }
         Ok(answers)
     }
@@ -223,7 +232,7 @@ impl StoreService for Service {
         let status = self.handle.status();
         let look = |store: &mut Store| {
             let status = |mount: &Mount| MountStatus { session: mount.session, place: mount.place.clone() };
-            (store.used(), store.head().locks, store.head().mounts.values().map(status).collect())
+            (store.space_used(), store.head().lock_cluster, store.head().mounts.values().map(status).collect())
         };
         let (used, locks, mounts) = self.handle.visit(look).await.unwrap_or_default();
         StoreStatus {
@@ -231,9 +240,9 @@ impl StoreService for Service {
             is_primary: status.is_primary && status.serving,
             is_serving: status.serving,
             used,
-            members: status.view.as_ref().map_or(0, |view| view.slots.len() as u64),
-            locks,
-            missing_extents: self.copier.missing(),
+            member_count: status.view.as_ref().map_or(0, |view| view.slots.len() as u64),
+            lock_cluster: locks,
+            missing_extents: self.copier.missing_extents(),
             free_bytes: self.extents.free_bytes(),
             mounts,
         }
@@ -324,7 +333,7 @@ impl StoreService for Service {
 
     async fn read_checkpoints(self, _: Context, marker: Marker) -> Option<ReaderId> {
         let (checkpoint, follower) = self.files.follow(marker)?;
-        self.readers.begin(Rows::on(checkpoint), Some(follower))
+        self.readers.begin(Rows::with_base(checkpoint), Some(follower))
     }
 
     async fn next_page(self, _: Context, reader: ReaderId) -> Option<service::Page> {
@@ -364,13 +373,14 @@ impl Service {
     }
 
     async fn has_replays(&self) -> Result<bool, Refusal> {
-        self.execute_and_inspect(&Command::NOTHING, |store| store.head().removed.is_some()).await
+        self.execute_and_inspect(&Command::NOTHING, |store| store.head().removed_mounts.is_some()).await
     }
 
     /// Upgrades the store to the current format before its first mount, if possible. Returns `Unavailable` while a
     /// member may still be starting, so that the client retries.
     async fn upgrade_if_new(&self) -> Result<(), Refusal> {
-        let is_used_or_upgraded = |store: &mut Store| store.head().last_mount > 0 || store.head().removed.is_some();
+        let is_used_or_upgraded =
+            |store: &mut Store| store.head().last_mount > 0 || store.head().removed_mounts.is_some();
         if self.was_used.load(Ordering::Relaxed)
             || self.execute_and_inspect(&Command::NOTHING, is_used_or_upgraded).await?
         {
@@ -438,11 +448,11 @@ pub(super) fn client_command(bytes: &[u8]) -> Option<Command> {
 /// Executes a command if this member is the primary.
 pub(super) async fn submit(handle: &Handle, command: &Command) -> Result<Done, Refusal> {
     let command = postcard::to_vec(command).map_err(|_| Refusal::TooLarge)?;
-    done(handle.submit(command, false).await)?.map_err(Refusal::Denied)
+    command_result(handle.submit(command, false).await)?.map_err(Refusal::Denied)
 }
 
 /// The result of an executed command.
-fn done(answer: Result<Vec<u8>, Rejection>) -> Result<Result<Done, Denial>, Refusal> {
+fn command_result(answer: Result<Vec<u8>, Rejection>) -> Result<Result<Done, Denial>, Refusal> {
     match answer {
         Ok(answer) => postcard::from_bytes(&answer).map_err(|_| Refusal::Unknown),
         Err(Rejection::NotPrimary { hint }) => Err(Refusal::NotPrimary { hint }),

@@ -43,14 +43,14 @@ struct Sweeper {
     deletions: Deletions,
     writer: Writer,
     /// The last mount, and each mount's last extent, at the time when the note in the bucket was written.
-    noted: Option<(u64, Vec<(MountId, u64)>)>,
-    listed: Option<LastListing>,
+    progress_at_last_note: Option<(u64, Vec<(MountId, u64)>)>,
+    last_listing: Option<LastListing>,
 }
 
 /// The last listing.
 struct LastListing {
-    ended: Instant,
-    took: Duration,
+    ended_at: Instant,
+    duration: Duration,
     /// The mounts that existed before it.
     mounts: BTreeSet<MountId>,
     /// The id of the last mount that joined before it.
@@ -64,13 +64,15 @@ impl LastListing {
         let joined_since = (self.last_mount + 1..=head.last_mount).map(MountId);
         let mut mounts = self.mounts.iter().copied().chain(joined_since);
         let has_ended_mount = mounts.any(|mount| !head.mounts.contains_key(&mount));
-        let interval = if has_ended_mount { LISTING_INTERVAL.min(self.took * PAUSE_FACTOR) } else { LISTING_INTERVAL };
-        self.ended.elapsed() >= interval
+        let interval =
+            if has_ended_mount { LISTING_INTERVAL.min(self.duration * PAUSE_FACTOR) } else { LISTING_INTERVAL };
+        self.ended_at.elapsed() >= interval
     }
 }
 
 pub(super) async fn run(handle: Handle, deletions: Deletions, credentials: Option<Credentials>) {
-    let mut sweeper = Sweeper { bucket: None, deletions, writer: Writer::new(), noted: None, listed: None };
+    let mut sweeper =
+        Sweeper { bucket: None, deletions, writer: Writer::new(), progress_at_last_note: None, last_listing: None };
     loop {
         let began = Instant::now();
         let was_leading = is_leading(&handle);
@@ -118,11 +120,11 @@ impl Sweeper {
         self.bucket = Some(Arc::clone(&bucket));
 
         // Extents that predate the bucket are on the members, which delete them on their own.
-        self.deletions.propose(dropped.into_iter().filter(|extent| used.has(*extent)));
+        self.deletions.propose(dropped.into_iter().filter(|extent| used.contains(*extent)));
         self.renew_note_and_delete(handle, &bucket, &head).await?;
 
         // A running backup pins all extents, so a listing would find none to delete.
-        let is_listing_due = self.listed.as_ref().is_none_or(|listed| listed.is_outdated(&head));
+        let is_listing_due = self.last_listing.as_ref().is_none_or(|listed| listed.is_outdated(&head));
         if is_listing_due && !head.is_pinned() {
             self.list_unneeded(handle, &bucket, used, &head).await?;
         }
@@ -133,8 +135,8 @@ impl Sweeper {
     fn reset(&mut self) {
         self.deletions.clear();
         self.bucket = None;
-        self.noted = None;
-        self.listed = None;
+        self.progress_at_last_note = None;
+        self.last_listing = None;
     }
 
     /// Deletes the extents that the replicas agree on (Y11), unless another store is using the bucket (Y12). That check
@@ -142,12 +144,12 @@ impl Sweeper {
     async fn renew_note_and_delete(&mut self, handle: &Handle, bucket: &Bucket, head: &Head) -> Result<(), String> {
         let agreed = self.deletions.take_agreed().await;
         let written = Some(write_progress(head));
-        if self.noted == written && agreed.is_empty() {
+        if self.progress_at_last_note == written && agreed.is_empty() {
             return Ok(());
         }
 
         // Unless everything succeeds, the next pass writes the note again.
-        self.noted = None;
+        self.progress_at_last_note = None;
         let delete = async {
             let is_noted = self.writer.confirm(handle, bucket).await?;
             bucket.delete(&agreed).await.map(|()| is_noted)
@@ -156,7 +158,7 @@ impl Sweeper {
         match deleted {
             Ok(is_noted) => {
                 if is_noted {
-                    self.noted = written;
+                    self.progress_at_last_note = written;
                 }
                 Ok(())
             }
@@ -179,7 +181,7 @@ impl Sweeper {
         let mut chunks = pin!(bucket.list().chunks(CHUNK));
         while let Some(chunk) = chunks.next().await {
             let mut extents: Vec<ExtentId> = chunk.into_iter().collect::<Result<_, _>>()?;
-            extents.retain(|extent| used.has(*extent));
+            extents.retain(|extent| used.contains(*extent));
             self.deletions.propose(deletions::unneeded(handle, extents).await.unwrap_or_default());
             // All extents count as needed during a backup, so repeat the listing afterwards.
             if handle.visit(|store: &mut Store| store.head().is_pinned()).await != Some(false) {
@@ -188,8 +190,12 @@ impl Sweeper {
         }
 
         let mounts = head.mounts.keys().copied().collect();
-        self.listed =
-            Some(LastListing { ended: Instant::now(), took: began.elapsed(), mounts, last_mount: head.last_mount });
+        self.last_listing = Some(LastListing {
+            ended_at: Instant::now(),
+            duration: began.elapsed(),
+            mounts,
+            last_mount: head.last_mount,
+        });
         Ok(())
     }
 }

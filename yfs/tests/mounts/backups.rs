@@ -87,10 +87,10 @@ fn a_flipped_bit_in_an_extent_of_a_backup_costs_one_file_until_the_next_backup()
     let (restored, result) = restore(&backup);
     assert_reports_only(&result, "/7");
     assert_has_files(&restored.mount(1), (0..20).filter(|number| *number != 7));
-    assert!(restored.ask(&["check", "--data"]).contains("no good copy"));
+    assert!(restored.run_yfs(&["check", "--data"]).contains("no good copy"));
     fs::remove_file(restored.mount(1).join("7")).expect("removed");
     write(&restored.mount(1), 7..8);
-    assert_eq!(restored.ask(&["check", "--data"]), "no errors\n");
+    assert_eq!(restored.run_yfs(&["check", "--data"]), "no errors\n");
 
     assert_reports_only(&verify(&backup), "/7");
     let repaired = back_up(&cluster, &backup);
@@ -172,7 +172,7 @@ fn a_backup_takes_each_block_from_any_copy_and_reports_only_files_that_use_a_los
     assert_has_files(&restored.mount(1), [0]);
     assert_has_other_blocks(&restored.mount(1), 1, 2);
     assert_has_other_blocks(&restored.mount(1), 2, 1);
-    assert_eq!(restored.ask(&["check", "--data"]).matches("no good copy").count(), 1);
+    assert_eq!(restored.run_yfs(&["check", "--data"]).matches("no good copy").count(), 1);
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn a_backup_without_the_page_of_its_root_directory_is_restored_with_the_other_fi
     // The first inodes are in the lost page, together with their names.
     assert!(count == found.len() && (10..40).contains(&count), "{count} files: {result:?}");
     write(&restored.mount(1), 100..102);
-    assert_eq!(restored.ask(&["check", "--data"]), "no errors\n");
+    assert_eq!(restored.run_yfs(&["check", "--data"]), "no errors\n");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_backup_written_by_commit_6184f6a8_is_verified_and_restored() {
         assert_eq!(verify(&dir.path().join("backup")), (0, "no errors\n".into()));
         let (restored, (status, _)) = restore(&dir.path().join("backup"));
         assert_has_old_files(&restored);
-        assert_eq!((status, &*restored.ask(&["check", "--data"])), (0, "no errors\n"));
+        assert_eq!((status, &*restored.run_yfs(&["check", "--data"])), (0, "no errors\n"));
     }
 }
 
@@ -268,7 +268,7 @@ fn a_store_of_format_3_opens_with_its_patches_and_serves_as_a_backup() {
     data[40_000..40_005].copy_from_slice(b"PATCH");
     assert!(fs::read(cluster.mount(1).join("patched")).expect("read") == data);
     assert_has_old_files(&cluster);
-    assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+    assert_eq!(cluster.run_yfs(&["check", "--data"]), "no errors\n");
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn patches_in_an_upgraded_store_survive_a_restart_and_a_restore() {
     // Mounts do not tidy files of this size.
     data.truncate(48 << 10);
     open().set_len(48 << 10).and_then(|()| open().sync_all()).expect("stored");
-    cluster.ask(&["upgrade"]);
+    cluster.run_yfs(&["upgrade"]);
     cluster.crash_and_restart(|_| {});
     let in_extents = |cluster: &Cluster| cluster.status()["space"]["extent_used_bytes"].as_u64().expect("a number");
     let before = in_extents(&cluster);
@@ -316,6 +316,6 @@ fn patches_in_an_upgraded_store_survive_a_restart_and_a_restore() {
     for cluster in [&cluster, &restore(&backup).0] {
         assert!(fs::read(cluster.mount(1).join("patched")).expect("read") == data);
         assert_has_old_files(cluster);
-        assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+        assert_eq!(cluster.run_yfs(&["check", "--data"]), "no errors\n");
     }
 }

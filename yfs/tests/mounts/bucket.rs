@@ -36,7 +36,7 @@ pub(crate) fn running_server() -> Arc<S3Server> {
 
 /// Whether tests that need a server can run.
 pub(crate) fn can_run() -> bool {
-    if test_bucket::program().is_none() {
+    if test_bucket::binary_path().is_none() {
         test_size::skip("it needs `weed`, the program of SeaweedFS, in PATH");
         return false;
     }
@@ -92,7 +92,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     let [old, new] = [1, 2].map(|seed| random_bytes(seed, 2 * MIB));
     store(&cluster.mount(1).join("old"), &old).expect("stored");
     let set = |bucket: &str, more: &[&str]| {
-        cluster.ask(&[&["bucket", "set", bucket, "--endpoint", &server.endpoint()], more].concat())
+        cluster.run_yfs(&[&["bucket", "set", bucket, "--endpoint", &server.endpoint()], more].concat())
     };
     let expect = |line: String, part: &str| assert!(line.contains(part), "{line}");
     expect(set("s3://test/a", &[]), "stop all mounts first");
@@ -137,13 +137,13 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     assert!(
         fs::read(other.dir.join("old")).expect("read") == old && fs::read(other.dir.join("new")).expect("read") == new
     );
-    assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+    assert_eq!(cluster.run_yfs(&["check", "--data"]), "no errors\n");
     let id = marks.iter().find(|name| name.ends_with("/id")).expect("the mark");
     objects.delete(id);
-    expect(cluster.ask(&["check", "--data"]), &format!("marker object '{id}' is missing"));
+    expect(cluster.run_yfs(&["check", "--data"]), &format!("marker object '{id}' is missing"));
     objects.put(id, b"yfs".into());
     objects.put(object, vec![0; MIB as usize]);
-    expect(cluster.ask(&["check", "--data"]), "is missing or damaged in the bucket");
+    expect(cluster.run_yfs(&["check", "--data"]), "is missing or damaged in the bucket");
 }
 
 #[test]
@@ -179,5 +179,5 @@ fn a_bucket_outage_causes_errors_but_loses_no_data() {
     link.set_cut(false);
     assert!(["before", "during"].iter().all(|name| fs::read(path(2, name)).expect("read") == data));
     assert!(!log().contains("lost"), "{}", log());
-    assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+    assert_eq!(cluster.run_yfs(&["check", "--data"]), "no errors\n");
 }

@@ -27,7 +27,7 @@ impl ProxiedStore {
     /// Returns `None` if the test cannot run.
     pub(crate) fn start(mounts: &str) -> Option<Self> {
         let server = bucket::can_run().then(bucket::running_server)?;
-        let proxy = Proxy::before(&server.endpoint());
+        let proxy = Proxy::in_front_of(&server.endpoint());
         let prefix = format!("{:016x}", rand::random::<u64>());
         let bucket = format!("s3://test/{prefix}");
         let endpoint = proxy.endpoint();
@@ -53,7 +53,7 @@ impl ProxiedStore {
         self.proxy.heal();
         let log = fs::read_to_string(self.cluster.dir().join("mount-1.log")).expect("read");
         assert!(!log.contains("lost"), "{log}");
-        assert_eq!(self.cluster.ask(&["check", "--data"]), "no errors\n");
+        assert_eq!(self.cluster.run_yfs(&["check", "--data"]), "no errors\n");
     }
 }
 
@@ -213,7 +213,7 @@ fn new_keys_are_used_without_a_restart_and_sighup_stops_no_process() {
     let mut has_seen_new = false;
     test.proxy.set_rule(move |request| {
         has_seen_new |= request.header("authorization").is_some_and(|value| value.contains("Credential=new/"));
-        (!has_seen_new).then_some(Fault::Refuse(400, "ExpiredToken"))
+        (!has_seen_new).then_some(Fault::Reject(400, "ExpiredToken"))
     });
     let data = random_bytes(1, MIB);
     fs::write(mount.dir.join("file"), &data).expect("written");
@@ -236,7 +236,7 @@ fn new_keys_are_used_without_a_restart_and_sighup_stops_no_process() {
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn a_server_without_delete_objects_can_be_used() {
     let Some(test) = ProxiedStore::start("1") else { return };
-    test.proxy.set_rule(|request| (request.method == "POST").then_some(Fault::Refuse(400, "NotImplemented")));
+    test.proxy.set_rule(|request| (request.method == "POST").then_some(Fault::Reject(400, "NotImplemented")));
     store(&test.path(1, "file"), &random_bytes(1, 3 * MIB)).expect("stored");
     assert!(test.extents() >= 3);
     fs::remove_file(test.path(1, "file")).expect("removed");
@@ -275,9 +275,9 @@ fn one_bad_answer_is_not_reported_as_a_loss() {
     let Some(test) = ProxiedStore::start("1") else { return };
     store(&test.path(1, "file"), &random_bytes(1, MIB / 4)).expect("stored");
     wait_until("the data is in the bucket", || test.extent_bytes() == MIB / 4);
-    for fault in [Fault::ChangeAnswer, Fault::Refuse(404, "NoSuchKey")] {
+    for fault in [Fault::ChangeAnswer, Fault::Reject(404, "NoSuchKey")] {
         test.proxy.fail_once(fault, |request| request.method == "GET" && is_extent(&request.target));
-        assert_eq!(test.cluster.ask(&["check", "--data"]), "no errors\n");
+        assert_eq!(test.cluster.run_yfs(&["check", "--data"]), "no errors\n");
     }
     assert_eq!(test.proxy.counts().faults, 2);
 }

@@ -150,7 +150,7 @@ impl Cluster {
     }
 
     /// Runs `yfs` against this store with these arguments, and returns its output.
-    pub(crate) fn ask(&self, arguments: &[&str]) -> String {
+    pub(crate) fn run_yfs(&self, arguments: &[&str]) -> String {
         let mut yfs = yfs_command();
         let answer = yfs.args(arguments).args(["--store", self.addresses().0]).output().expect("yfs runs");
         String::from_utf8_lossy(&[answer.stdout, answer.stderr].concat()).into_owned()
@@ -162,7 +162,7 @@ impl Cluster {
 
     /// The output of `yfs status --json`.
     pub(crate) fn status(&self) -> serde_json::Value {
-        serde_json::from_str(&self.ask(&["status", "--json"])).unwrap_or_default()
+        serde_json::from_str(&self.run_yfs(&["status", "--json"])).unwrap_or_default()
     }
 
     /// Restarts a store member that the test has killed.
@@ -197,12 +197,12 @@ impl Cluster {
 
     /// The output of `yfs check`.
     pub(crate) fn check(&self) -> String {
-        self.ask(&["check"])
+        self.run_yfs(&["check"])
     }
 
     /// The process serving the mount at this directory, if the store knows about such a mount.
     pub(crate) fn process_at(&self, dir: &Path) -> Option<Pid> {
-        let status: serde_json::Value = serde_json::from_str(&self.ask(&["status", "--json"])).expect("JSON");
+        let status: serde_json::Value = serde_json::from_str(&self.run_yfs(&["status", "--json"])).expect("JSON");
         let mut mounts = status["mounts"].as_array().expect("a list").iter();
         let mount = mounts.find(|mount| mount["directory"].as_str() == dir.to_str())?;
         mount["pid"].as_i64().and_then(|id| Pid::from_raw(id.try_into().ok()?))

@@ -120,7 +120,7 @@ fn a_flipped_key_in_an_inner_page_stops_the_primary_and_deletes_no_object() {
     wait_until("the member stops", || member.0.try_wait().expect("it exists").is_some());
     assert!(log(&cluster, 1).contains("is damaged"), "{}", log(&cluster, 1));
     cluster.crash_and_restart(|_| fs::rename(whole, database).expect("moved"));
-    assert_eq!(cluster.ask(&["check", "--data"]).lines().next(), Some("no errors"));
+    assert_eq!(cluster.run_yfs(&["check", "--data"]).lines().next(), Some("no errors"));
     assert_has_files(&cluster.mount(1), (0..300).step_by(30));
 }
 
@@ -139,7 +139,7 @@ fn the_check_finds_a_damaged_inner_page_that_a_running_backup_has_in_its_cache()
     // A checkpoint may replace the damaged page before the check.
     wait_until("the check reports it", || {
         flip_inner_keys(&cluster.dir().join(format!("store-{id}/state.redb")), &[1, 0, 0, 0]);
-        !cluster.ask(&["check", "--data"]).starts_with("no errors") || log(&cluster, id).contains("is damaged")
+        !cluster.run_yfs(&["check", "--data"]).starts_with("no errors") || log(&cluster, id).contains("is damaged")
     });
     wait_until("the member stops", || log(&cluster, id).contains("is damaged"));
     assert_has_files(&cluster.mount(1), 0..60);
@@ -185,7 +185,7 @@ fn removing_the_member_with_the_last_copy_requires_a_flag() {
         flip(&cluster.dir().join(format!("store-{id}/extents")).join(name), 0);
     }
     let address = free_address(cluster.addresses().0.split(':').next().expect("a host"));
-    let refusal = cluster.ask(&["members", "replace", "3", &address]);
+    let refusal = cluster.run_yfs(&["members", "replace", "3", &address]);
     assert!(refusal.contains("no other running member has a copy of 2 extents in 2 files"), "{refusal}");
     let mut remove = yfs_command();
     remove.args(["members", "remove", "3", "--store", cluster.addresses().0]).stderr(Stdio::piped());
@@ -195,7 +195,7 @@ fn removing_the_member_with_the_last_copy_requires_a_flag() {
     assert!(lines.any(|line| line.contains("waiting for member") || line.contains("no other running member")));
     drop(remove);
     wait_until("the flag replaces it", || {
-        cluster.ask(&["members", "replace", "3", &address, "--accept-data-loss"]).contains("start it there")
+        cluster.run_yfs(&["members", "replace", "3", &address, "--accept-data-loss"]).contains("start it there")
     });
 }
 
@@ -208,7 +208,7 @@ fn the_check_reports_a_stopped_member_and_a_file_holding_the_wrong_extent_is_rep
     write(&cluster.mount(1), 0..2);
     wait_until("all members have the extents", || (1..=3).all(|id| cluster.extents(id).len() == 2));
     cluster.kill_member(1);
-    let answer = cluster.ask(&["check", "--data"]);
+    let answer = cluster.run_yfs(&["check", "--data"]);
     assert!(answer.starts_with("no errors found, but not all members were checked\n"), "{answer}");
     let dir = cluster.dir().join("store-1/extents");
     let paths: Vec<_> = cluster.extents(1).into_iter().map(|(name, _)| dir.join(name)).collect();
@@ -271,7 +271,7 @@ fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_orig
     assert_has_files(&cluster.mount(1), [1, 5, 6]);
     cluster.crash_and_restart(swap);
     assert_has_files(&cluster.mount(1), 0..5);
-    assert!(cluster.ask(&["check", "--data"]).contains("two copies of this store"));
+    assert!(cluster.run_yfs(&["check", "--data"]).contains("two copies of this store"));
 
     // The operator retires the copy. Other tests use the same server, but only this one has such a note.
     let objects = bucket::Objects::of(&server);
@@ -336,7 +336,7 @@ fn start_and_repair(cluster: &Cluster, id: usize) -> Process {
             }
             member = cluster.start_member(id);
         }
-        is_whole() && cluster.ask(&["check", "--data"]) == "no errors\n"
+        is_whole() && cluster.run_yfs(&["check", "--data"]) == "no errors\n"
     });
     member
 }

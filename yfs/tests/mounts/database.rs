@@ -54,7 +54,7 @@ pub(crate) fn assert_has_old_files(cluster: &Cluster) {
 fn upgrade(cluster: &Cluster) {
     let expected = "the store now uses the current format, which keeps metadata on disk and lets mounts replay \
                     unsaved changes after an outage\n";
-    assert_eq!(cluster.ask(&["upgrade"]), expected);
+    assert_eq!(cluster.run_yfs(&["upgrade"]), expected);
     wait_until("the database exists", || cluster.dir().join("store-1/state.redb").exists());
 }
 
@@ -133,7 +133,7 @@ fn a_store_written_by_commit_6184f6a8_opens_with_its_database() {
     cluster.crash_and_restart(|_| {});
     assert_has_old_files(&cluster);
     assert_has_files(&cluster.mount(1).join("new"), 20);
-    assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+    assert_eq!(cluster.run_yfs(&["check", "--data"]), "no errors\n");
 }
 
 #[test]

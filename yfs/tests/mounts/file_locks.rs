@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, Mount, Process, can_mount, wait_until};
 use crate::coherence::with_mounts;
 use crate::open_files::{open, range, set_lock};
 use crate::python::Python;
-use crate::replays::{code, losses, outlast_lease, start, sync, wait_for_session};
+use crate::replays::{error_code, losses, outlast_lease, start, sync, wait_for_session};
 
 const JOURNAL_MODES: [&str; 6] = ["delete", "truncate", "persist", "memory", "wal", "off"];
 
@@ -130,8 +130,8 @@ fn y14_a_conflict_invalidates_only_the_locks_on_the_affected_file() {
         fs::write(other.join("changed"), "rival").and_then(|()| fs::read(other.join("read"))).expect("used");
     });
     wait_for_session(&mount);
-    assert_eq!([&taken, &changed, &late_taken].map(|file| code(file.write_at(b"x", 0))), [Some(libc::EIO); 3]);
-    assert_eq!([&untouched, &read, &late].map(|file| code(file.write_at(b"x", 0))), [None; 3]);
+    assert_eq!([&taken, &changed, &late_taken].map(|file| error_code(file.write_at(b"x", 0))), [Some(libc::EIO); 3]);
+    assert_eq!([&untouched, &read, &late].map(|file| error_code(file.write_at(b"x", 0))), [None; 3]);
     assert_eq!(["own/untouched", "read", "own/late", "changed"].map(rival_locks), [Err(Errno::AGAIN); 4]);
     assert_eq!(fs::read(cluster.mount(1).join("own/data")).expect("read"), b"text");
     assert_eq!(losses(&mount.dir, &[]), (Some(1), "/late-taken\n/taken\n".into()));
@@ -227,14 +227,14 @@ fn a_lost_flock_is_listed_until_it_is_unlocked_or_acknowledged() {
         fs::remove_file(other.join("removed")).and_then(|()| File::open(other)?.sync_all()).expect("removed");
     });
     wait_for_session(&mount);
-    let change = || code(fs::write(mount.dir.join("own/other"), ""));
+    let change = || error_code(fs::write(mount.dir.join("own/other"), ""));
     assert_eq!(losses(&mount.dir, &[]), (Some(1), "/removed\n/taken\n".into()));
 
     assert_eq!(flock(&removed, FlockOperation::Unlock), Err(Errno::IO));
     assert_eq!(change(), Some(libc::EROFS));
     assert_eq!(losses(&mount.dir, &["--acknowledge"]), (Some(0), "/taken\n".into()));
     assert_eq!((change(), losses(&mount.dir, &[])), (None, (Some(0), String::new())));
-    assert_eq!(code(taken.write_at(b"x", 0)), Some(libc::EIO));
+    assert_eq!(error_code(taken.write_at(b"x", 0)), Some(libc::EIO));
 }
 
 /// Locks `own/lockfile` and runs `before`. Then, during an outage, runs `meanwhile` with that file's path on another
@@ -256,7 +256,7 @@ fn assert_writable_after_lost_flock(
     wait_for_session(&mount);
     assert!(mount.log().contains("has lost its lock on /own/lockfile"));
     after(&file);
-    assert_eq!(code(fs::write(mount.dir.join("own/other"), "")), None);
+    assert_eq!(error_code(fs::write(mount.dir.join("own/other"), "")), None);
     assert_eq!(losses(&mount.dir, &[]), (Some(0), String::new()));
 }
 
@@ -302,7 +302,7 @@ fn a_lost_lock_still_listed_in_the_store_excludes_others_until_it_is_unlocked_or
     let rival_locks = |name| lock(name, &open(&cluster.mount(1).join(name)));
     names.iter().zip(&files).try_for_each(|(name, file)| lock(name, file)).expect("locked");
     lose_other_file(&cluster, &mount, |other| fs::write(other.join("own/changed"), "rival").expect("written"));
-    assert_eq!(files.each_ref().map(|file| code(file.write_at(b"x", 0))), [Some(libc::EIO); 5]);
+    assert_eq!(files.each_ref().map(|file| error_code(file.write_at(b"x", 0))), [Some(libc::EIO); 5]);
     assert_eq!(names.map(rival_locks), [Err(Errno::AGAIN); 5]);
     assert!(mount.log().contains("can no longer use its lock on /own/changed; other processes cannot"));
 
@@ -327,7 +327,7 @@ fn a_lost_lock_still_listed_in_the_store_survives_a_second_outage() {
     sync(&mount);
     outlast_lease(&cluster, &mount, |_| {});
     wait_until("the mount has returned again", || mount.log().matches("available again").count() >= 2);
-    assert_eq!(code(holder.write_at(b"x", 0)), Some(libc::EIO));
+    assert_eq!(error_code(holder.write_at(b"x", 0)), Some(libc::EIO));
     let rival = open(&cluster.mount(1).join("own/file"));
     assert_eq!(try_lock(&rival), Err(Errno::AGAIN));
     drop(holder);
@@ -365,7 +365,7 @@ fn a_process_that_lost_its_write_lock_cannot_overwrite_the_next_holders_other_fi
         fcntl_lock(open(&other.join("index")), FlockOperation::LockExclusive).expect("locked");
         fs::write(other.join("wal"), "rival").expect("written");
     });
-    assert_eq!([&wal, &own].map(|file| code(file.write_at(b"late", 0))), [Some(libc::EIO); 2]);
+    assert_eq!([&wal, &own].map(|file| error_code(file.write_at(b"late", 0))), [Some(libc::EIO); 2]);
 }
 
 /// Has another mount take over a mount's `fcntl` locks on the file `database`, and waits for the mount to reconnect.
@@ -435,7 +435,7 @@ fn a_process_that_lost_a_lock_other_than_an_fcntl_write_lock_can_use_other_files
     }
     try_lock(&whole).expect("locked");
     lose_database(&cluster, &mount);
-    assert_eq!([&downgraded, &unlocked, &whole].map(|file| code(file.write_at(b"x", 0))), [Some(libc::EIO); 3]);
+    assert_eq!([&downgraded, &unlocked, &whole].map(|file| error_code(file.write_at(b"x", 0))), [Some(libc::EIO); 3]);
     fs::write(mount.dir.join("own/log"), "text").expect("written");
 }
 

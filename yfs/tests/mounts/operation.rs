@@ -82,9 +82,9 @@ fn a_mount_keeps_the_store_if_its_only_member_is_removed_as_early_as_possible() 
     }
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
     let second = new_address(&cluster);
-    wait_until("it is added", || cluster.ask(&["members", "add", "2", &second]).contains("start it there"));
+    wait_until("it is added", || cluster.run_yfs(&["members", "add", "2", &second]).contains("start it there"));
     let _second = cluster.start_member_of(2, &format!("1={},2={second}", cluster.addresses().0));
-    wait_until("the first is removed", || cluster.ask(&["members", "remove", "1"]).contains("removed member 1"));
+    wait_until("the first is removed", || cluster.run_yfs(&["members", "remove", "1"]).contains("removed member 1"));
     store(&cluster.mount(1).join("file"), &random_bytes(0, SIZE)).expect("stored");
     cluster.signal("mount 1", Signal::KILL);
 }
@@ -98,13 +98,13 @@ fn a_backup_taken_under_load_restores_a_point_in_time_state() {
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
     let root = cluster.mount(1);
     let backup = cluster.dir().join("backup");
-    let back_up = || cluster.ask(&["backup", &backup.to_string_lossy()]);
+    let back_up = || cluster.run_yfs(&["backup", &backup.to_string_lossy()]);
     store(&root.join("kept"), &random_bytes(0, SIZE))
         .and_then(|()| store(&root.join("0"), &random_bytes(0, SIZE)))
         .expect("stored");
     let unnamed = File::create(root.join("unnamed")).expect("created");
     fs::remove_file(root.join("unnamed")).and_then(|()| unnamed.sync_all()).expect("removed");
-    assert!(cluster.ask(&["backup", &cluster.dir().to_string_lossy()]).contains("is not empty"));
+    assert!(cluster.run_yfs(&["backup", &cluster.dir().to_string_lossy()]).contains("is not empty"));
     let is_over = AtomicBool::new(false);
     let lines = std::thread::scope(|scope| {
         // At any moment, the file with the lowest number is complete.
@@ -164,8 +164,8 @@ fn a_backup_taken_under_load_restores_a_point_in_time_state() {
     assert!(fs::read(restored.mount(1).join("kept")).expect("read") == random_bytes(0, SIZE));
     assert_eq!(restored.status()["space"]["files"], names.len() + 1, "the file without a name is gone");
     store(&restored.mount(1).join("kept"), &random_bytes(1, SIZE)).expect("it can be changed");
-    assert_eq!(restored.ask(&["check", "--data"]), "no errors\n");
-    assert!(restored.ask(&["backup", &backup.to_string_lossy()]).contains("a backup of another file system"));
+    assert_eq!(restored.run_yfs(&["check", "--data"]), "no errors\n");
+    assert!(restored.run_yfs(&["backup", &backup.to_string_lossy()]).contains("a backup of another file system"));
 }
 
 #[test]

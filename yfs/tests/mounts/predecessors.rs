@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::cluster::{Cluster, Mount, Process, wait_until};
 use crate::python::Python;
-use crate::replays::{code, losses, sync};
+use crate::replays::{error_code, losses, sync};
 
 fn start(cluster: &Cluster, arguments: &[&str]) -> Mount {
     Mount::start(cluster, "host", &[&["--lease", "2"], arguments].concat())
@@ -50,7 +50,7 @@ fn start_holder(dir: &Path, line: &str) -> Option<Python> {
 const WRITE: &str = "os.close(os.open(path + '.data', os.O_WRONLY | os.O_CREAT | os.O_TRUNC))";
 
 fn change(mount: &Mount) -> Option<i32> {
-    code(fs::write(mount.dir.join("other"), ""))
+    error_code(fs::write(mount.dir.join("other"), ""))
 }
 
 #[test]

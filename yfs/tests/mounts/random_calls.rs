@@ -475,7 +475,7 @@ fn random_calls_with_bucket_faults_match_a_local_directory() {
     for seed in variable("YFS_TEST_SEED").unwrap_or(1).. {
         let Some(test) = ProxiedStore::start("1") else { return };
         run(&test.cluster, Some(&test.proxy), seed);
-        assert_eq!(test.cluster.ask(&["check", "--data"]), "no errors\n");
+        assert_eq!(test.cluster.run_yfs(&["check", "--data"]), "no errors\n");
         let counts = test.proxy.counts();
         assert!(counts.faults > 0, "seed {seed}");
         eprintln!("seed {seed} has passed: {} faults in {:?}", counts.faults, counts.requests);

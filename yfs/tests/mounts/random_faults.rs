@@ -39,7 +39,7 @@ impl RandomFaults {
         let allowed = Arc::clone(&self.allowed);
         let faults = [&Fault::TRANSIENT[..], &[Fault::ChangeUpload, Fault::ChangeAnswer]].concat();
         let mut single = random_rule(seed, 8 * rarity, &faults);
-        let kinds = [Fault::Hang, Fault::Drop, Fault::Refuse(403, "AccessDenied"), Fault::FULL];
+        let kinds = [Fault::Hang, Fault::Drop, Fault::Reject(403, "AccessDenied"), Fault::FULL];
         let mut begins = random_rule(!seed, 50 * rarity, &kinds);
         let mut outage: Option<(Fault, Instant)> = None;
         let mut log = File::create(dir.join("faults.log")).expect("created");

@@ -51,7 +51,7 @@ pub(crate) fn losses(dir: &Path, flags: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-pub(crate) fn code<T>(result: io::Result<T>) -> Option<i32> {
+pub(crate) fn error_code<T>(result: io::Result<T>) -> Option<i32> {
     result.err().and_then(|error| error.raw_os_error())
 }
 
@@ -97,7 +97,7 @@ fn an_application_survives_a_disconnect_and_a_second_one_during_the_replay() {
         wait_until("the program waits", || done.load(Ordering::SeqCst) >= 3 || began.elapsed().as_secs() >= 5);
         // Data for a bucket does not go through the link, so it cannot trigger the second cut.
         let has_large_file = done.load(Ordering::SeqCst) > 0 && !cluster.has_bucket();
-        let remove_mounts = || assert!(cluster.ask(&["remove-mounts"]).contains("/cut on"));
+        let remove_mounts = || assert!(cluster.run_yfs(&["remove-mounts"]).contains("/cut on"));
         remove_mounts();
         mount.link.cut_after(1 << 20);
         mount.link.set_cut(false);
@@ -122,7 +122,7 @@ fn an_application_survives_a_disconnect_and_a_second_one_during_the_replay() {
     }
     assert_eq!(fs::read_dir(other).expect("listed").count(), FILES + 2);
     assert_eq!(losses(&mount.dir, &[]), (Some(0), String::new()));
-    assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
+    assert_eq!(cluster.run_yfs(&["check", "--data"]), "no errors\n");
 }
 
 #[test]
@@ -158,21 +158,21 @@ fn access_by_another_mount_aborts_the_replay_and_changes_fail_until_the_loss_is_
             ["own/before", "shared", "own/after"].map(read),
             [Some("new"), expected, Some("old")].map(|it| it.map(String::from))
         );
-        assert_eq!(code(fs::write(mount.dir.join("own/before"), "later")), Some(libc::EROFS));
-        assert_eq!(code(fs::remove_file(mount.dir.join("bait"))), Some(libc::EROFS));
+        assert_eq!(error_code(fs::write(mount.dir.join("own/before"), "later")), Some(libc::EROFS));
+        assert_eq!(error_code(fs::remove_file(mount.dir.join("bait"))), Some(libc::EROFS));
         assert_eq!(fs::read(mount.dir.join("own/before")).expect("reads work"), b"new");
         for _ in 0..2 {
             let synced =
-                ["", "own/after"].map(|name| code(File::open(mount.dir.join(name)).and_then(|it| it.sync_all())));
+                ["", "own/after"].map(|name| error_code(File::open(mount.dir.join(name)).and_then(|it| it.sync_all())));
             assert_eq!(synced, [Some(libc::EIO); 2]);
-            assert_eq!(code(fs::read(mount.dir.join("own/after"))), Some(libc::EIO));
+            assert_eq!(error_code(fs::read(mount.dir.join("own/after"))), Some(libc::EIO));
         }
         let root = File::open(&mount.dir).expect("opened");
         assert_eq!(losses(&mount.dir, &["--acknowledge"]), (Some(0), lost));
         assert_eq!(losses(&mount.dir, &[]), (Some(0), String::new()));
         sync(&mount);
         root.sync_all().expect("the loss is acknowledged");
-        assert_eq!(code(reader.sync_all()), Some(libc::EIO));
+        assert_eq!(error_code(reader.sync_all()), Some(libc::EIO));
         assert_eq!(fs::read(mount.dir.join("own/after")).expect("read"), b"old");
     }
     assert!(!mount.log().contains("can be lost in an outage"));
@@ -201,7 +201,7 @@ fn upgrading_an_older_store_enables_replays() {
         });
         assert_eq!(cluster.mount(1).join(name).exists(), is_replayed);
         assert_eq!(losses(&mount.dir, &[]), (Some(1), "/own/before\n".into()));
-        assert!(cluster.ask(&["upgrade"]).starts_with("the store now uses"));
+        assert!(cluster.run_yfs(&["upgrade"]).starts_with("the store now uses"));
     }
 }
 
@@ -239,9 +239,12 @@ fn a_descriptor_whose_lock_was_lost_fails_until_it_is_closed() {
     });
     wait_for_session(&mount);
     for file in [whole, range, process, same_process] {
-        assert_eq!([code(file.write_at(b"late", 0)), code(file.read_at(&mut [0], 0))], [Some(libc::EIO); 2]);
+        assert_eq!(
+            [error_code(file.write_at(b"late", 0)), error_code(file.read_at(&mut [0], 0))],
+            [Some(libc::EIO); 2]
+        );
     }
-    assert_eq!([code(whole.set_len(1)), code(whole.sync_all())], [Some(libc::EIO); 2]);
+    assert_eq!([error_code(whole.set_len(1)), error_code(whole.sync_all())], [Some(libc::EIO); 2]);
     assert_eq!(flock(whole, FlockOperation::LockExclusive), Err(Errno::IO));
     assert_eq!(fcntl_lock(same_process, FlockOperation::LockExclusive), Err(Errno::IO));
     for file in [without_lock, unlocked] {
@@ -250,7 +253,10 @@ fn a_descriptor_whose_lock_was_lost_fails_until_it_is_closed() {
     let path = mount.dir.join("posix");
     let new = open(&path);
     // The test's thread is not its process's main thread.
-    assert_eq!([code(new.write_at(b"late", 0)), code(new.set_len(0)), code(File::create(&path))], [Some(libc::EIO); 3]);
+    assert_eq!(
+        [error_code(new.write_at(b"late", 0)), error_code(new.set_len(0)), error_code(File::create(&path))],
+        [Some(libc::EIO); 3]
+    );
     assert_eq!(fallocate(&new, FallocateFlags::empty(), 0, 1), Err(Errno::IO));
     drop((files, new));
     let reopened = File::create(&path).expect("truncated");
@@ -295,8 +301,8 @@ fn pages_under_a_lost_lock_are_reported_as_lost_and_do_not_overwrite_the_next_ho
     for (name, ..) in CASES {
         assert_eq!((run(&format!("{name}_map.flush()")), bytes(name)), (libc::EIO, [0, 2]), "{name}");
     }
-    assert_eq!(code(fs::write(mount.dir.join("own/later"), "")), Some(libc::EROFS));
-    assert_eq!(code(File::open(&mount.dir).and_then(|root| root.sync_all())), Some(libc::EIO));
+    assert_eq!(error_code(fs::write(mount.dir.join("own/later"), "")), Some(libc::EROFS));
+    assert_eq!(error_code(File::open(&mount.dir).and_then(|root| root.sync_all())), Some(libc::EIO));
     let (status, lost) = losses(&mount.dir, &["--acknowledge"]);
     let mut lost: Vec<&str> = lost.lines().collect();
     lost.sort_unstable();

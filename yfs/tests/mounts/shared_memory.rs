@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, Mount, program, wait_until};
 use crate::coherence::with_mounts;
 use crate::open_files::open;
 use crate::python::Python;
-use crate::replays::{code, losses, outlast_lease, start, sync, wait_for_session};
+use crate::replays::{error_code, losses, outlast_lease, start, sync, wait_for_session};
 
 /// Both classes keep a counter. `begin` starts a transaction that increments it.
 const COUNTERS: &str = "
@@ -95,7 +95,7 @@ fn client() -> Option<Python> {
 }
 
 fn open_for_writing(path: &Path) -> Option<i32> {
-    code(File::options().write(true).open(path))
+    error_code(File::options().write(true).open(path))
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_claim_covers_each_name_of_its_file_and_no_ordinary_lock_file() {
         fs::write(second.join("db"), "").expect("created");
         let holder = open(&first.join("db-shm"));
         holder.write_all_at(b"text", 0).expect("written");
-        assert_eq!(code(File::create(second.join("db-shm"))), Some(libc::EBUSY));
+        assert_eq!(error_code(File::create(second.join("db-shm"))), Some(libc::EBUSY));
         let reader = File::open(second.join("db-shm")).expect("opened");
         assert_eq!(fcntl_lock(&reader, FlockOperation::LockShared), Err(Errno::BUSY));
 

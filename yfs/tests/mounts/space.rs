@@ -195,7 +195,7 @@ fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
             && space["extent_bytes"].as_u64().max(Some(cluster.stored_bytes())) < Some(data + data / 10)
     });
     assert!(files.iter().all(|(name, data)| fs::read(path(2, name)).expect("read") == *data));
-    assert_eq!((modified(), &*cluster.ask(&["check", "--data"])), (before, "no errors\n"));
+    assert_eq!((modified(), &*cluster.run_yfs(&["check", "--data"])), (before, "no errors\n"));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn damaged_extents_are_replaced_and_a_lost_one_is_reported() {
     for member in 1..=3 {
         damage(member, 2);
     }
-    let report = cluster.ask(&["check", "--data"]);
+    let report = cluster.run_yfs(&["check", "--data"]);
     let lost = format!("inode {ino}: no good copy of extent {} was found\n", names[2].display());
     assert!(report.starts_with(&lost) && report.contains("found 1 missing or damaged extent replica;"), "{report}");
     wait_until("the removed copy is back", || is_whole(0));

@@ -58,7 +58,7 @@ impl Sessions {
         purpose: Purpose,
         mut limits: WaitLimits,
     ) -> Result<Vec<Held>, Error> {
-        check_max_hold(request.max_hold).map_err(|error| request.named(error))?;
+        check_max_hold(request.max_hold).map_err(|error| request.with_lock_names(error))?;
         if let Some(ticket) = ticket {
             request.check_ticket(ticket)?;
             limits = limits.with_ticket();
@@ -72,7 +72,9 @@ impl Sessions {
             self.unless_stuck(&request.locks, purpose, limits.wait, lease, acquire).await
         };
         let call = pin!(self.call_within(limits, attempt));
-        self.observe(&request.locks, Kind::Lock, call, Vec::as_slice).await.map_err(|error| request.named(error))
+        self.observe(&request.locks, Kind::Lock, call, Vec::as_slice)
+            .await
+            .map_err(|error| request.with_lock_names(error))
     }
 
     /// The part of [`Sessions::acquire`] that runs in one session. It retries until it gets a usable grant. All
@@ -93,7 +95,7 @@ impl Sessions {
             // acquire is dropped at the end of this scope, and so leaves the queue.
             let (guards, is_claimed) = {
                 // These futures send no request until they are awaited.
-                let acquire = pin!(locks(client, &request.locks, wait, started));
+                let acquire = pin!(acquire_locks(client, &request.locks, wait, started));
                 let acquire = pin!(claim_or(client, ticket, acquire));
                 if !purpose.bypasses_stale_sections() {
                     self.wait_for_stale_sections(&request.locks, wait, started, warning).await?;
@@ -115,8 +117,8 @@ impl Sessions {
 
             let mut acquisitions = Vec::with_capacity(guards.len());
             for guard in guards {
-                let held = self.hold(Hold::Lock(guard), &session, request.max_hold, grace)?;
-                acquisitions.push(held.claimed(is_claimed));
+                let held = self.new_held(Hold::Lock(guard), &session, request.max_hold, grace)?;
+                acquisitions.push(held.with_claimed(is_claimed));
             }
 
             let may_begin = self.admit_acquisitions(&acquisitions, request, purpose);
@@ -158,13 +160,14 @@ impl Sessions {
         let locks = &[(LockName::new(name).map_err(Error::invalid)?, mode)];
         let limits = WaitLimits::new(wait, Duration::ZERO);
         let attempt = |session: Arc<Session>| async move {
-            let acquire = pin!(self::locks(session.client_for_cache_option(cache), locks, wait, limits.started));
+            let acquire =
+                pin!(self::acquire_locks(session.client_for_cache_option(cache), locks, wait, limits.started));
             Ok(self.bypass_stale_sections(&session, locks, acquire).await?.remove(0))
         };
         let call = pin!(self.call_within(limits, attempt));
         let guard = self.observe(locks, Kind::Lock, call, |_| &[]).await;
         let guard = self.with_holder(guard, Awaited::Locks(locks), wait).await;
-        guard.inspect(|_| self.long_waits.lock().forget(locks)).map_err(|error| error.about(&locks[0].0))
+        guard.inspect(|_| self.long_waits.lock().forget(locks)).map_err(|error| error.with_name_prefix(&locks[0].0))
     }
 
     /// Claims a parked lock. If the session is lost in the meantime, the claim is retried in a new session.
@@ -179,7 +182,7 @@ impl Sessions {
         purpose: Purpose,
         limits: WaitLimits,
     ) -> Result<Held, Error> {
-        check_max_hold(max_hold).map_err(|error| error.about(ticket.name()))?;
+        check_max_hold(max_hold).map_err(|error| error.with_name_prefix(ticket.name()))?;
         let call = pin!(self.claim_unobserved(ticket, cache, max_hold, purpose, limits));
         self.observe(&[(ticket.name().clone(), Mode::Exclusive)], Kind::Lock, call, std::slice::from_ref).await
     }
@@ -202,9 +205,10 @@ impl Sessions {
                 self.unless_stuck(&request.locks, purpose, wait, session.client.lease(), admitted).await?;
             }
             let guard = claim_within(session.client_for_cache_option(cache), ticket, &limits).await?;
-            Ok(self.hold(Hold::Lock(guard), &session, max_hold, grace)?.claimed(true))
+            Ok(self.new_held(Hold::Lock(guard), &session, max_hold, grace)?.with_claimed(true))
         };
-        let held = self.call_within(limits.with_ticket(), attempt).await.map_err(|error| request.named(error))?;
+        let held =
+            self.call_within(limits.with_ticket(), attempt).await.map_err(|error| request.with_lock_names(error))?;
         if purpose == Purpose::Guard {
             return Ok(held);
         }
@@ -242,14 +246,14 @@ impl Sessions {
         max_hold: Option<Duration>,
         limits: WaitLimits,
     ) -> Result<Held, Error> {
-        check_max_hold(max_hold).map_err(|error| error.about(name))?;
+        check_max_hold(max_hold).map_err(|error| error.with_name_prefix(name))?;
         let WaitLimits { wait, started, grace, .. } = limits;
         let attempt = |session: Arc<Session>| async move {
             loop {
                 let permit = permit(&session.client, name, size, wait, started).await;
                 let permit = permit.map_err(|error| permit_error(wait, error))?;
                 let permit = permit.ok_or_else(|| Error::new(ErrorKind::Timeout, "no permit is free"))?;
-                let held = self.hold(Hold::Permit(Box::new(permit)), &session, max_hold, grace)?;
+                let held = self.new_held(Hold::Permit(Box::new(permit)), &session, max_hold, grace)?;
                 if !has_missed_grace(&held) {
                     return Ok(held);
                 }
@@ -257,7 +261,9 @@ impl Sessions {
         };
         let call = pin!(self.call_within(limits, attempt));
         let names = [(name.clone(), Mode::Shared)];
-        self.observe(&names, Kind::Permit, call, std::slice::from_ref).await.map_err(|error| error.about(name))
+        self.observe(&names, Kind::Permit, call, std::slice::from_ref)
+            .await
+            .map_err(|error| error.with_name_prefix(name))
     }
 
     /// Returns the holders and waiters of a lock, with their values.
@@ -281,7 +287,7 @@ impl Sessions {
     }
 
     /// Creates the acquisition for a grant, and starts the timer for its maximum hold time.
-    pub(super) fn hold(
+    pub(super) fn new_held(
         &self,
         guard: Hold,
         session: &Session,
@@ -290,7 +296,7 @@ impl Sessions {
     ) -> Result<Held, Error> {
         let mut held = Held::new(guard, grace, Arc::clone(&self.sections));
         if let Some(max_hold) = max_hold {
-            held.limit(max_hold, session.client.lease(), self.timer()?);
+            held.set_max_hold(max_hold, session.client.lease(), self.timer()?);
         }
         Ok(held)
     }
@@ -335,7 +341,7 @@ async fn claim_or(
 }
 
 /// Acquires one lock or a set. A timeout is measured from `started`.
-async fn locks(
+async fn acquire_locks(
     client: &LockClient,
     locks: &[(LockName, Mode)],
     wait: Wait,

@@ -272,7 +272,7 @@ impl Error {
     pub fn in_transaction(name: &LockName) -> Self {
         let message = "the lock is suspended by an outage, and waiting for it inside a fenced transaction would \
             block the next holder; call confirm() before or after the transaction instead";
-        Error::new(ErrorKind::Unavailable, message).about(name)
+        Error::new(ErrorKind::Unavailable, message).with_name_prefix(name)
     }
 
     pub(crate) fn closed() -> Self {
@@ -280,7 +280,7 @@ impl Error {
     }
 
     /// Prefixes the message with the name of a lock, semaphore or job.
-    pub(crate) fn about(self, name: &LockName) -> Self {
+    pub(crate) fn with_name_prefix(self, name: &LockName) -> Self {
         self.with_set_prefix(name, 0)
     }
 

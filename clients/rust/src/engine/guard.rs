@@ -28,14 +28,14 @@ fn check_within(within: Duration) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) async fn failed(hold: &Hold) -> Result<(), Error> {
+pub(super) async fn report_failure(hold: &Hold) -> Result<(), Error> {
     match hold {
         Hold::Run(run) if run.guard().is_valid() => Ok(fail_promptly(run).await?),
         _ => Ok(()),
     }
 }
 
-pub(super) async fn succeeded(hold: &Hold) -> Result<(), Error> {
+pub(super) async fn report_success(hold: &Hold) -> Result<(), Error> {
     match hold {
         Hold::Run(run) => Ok(run.succeeded().await?),
         Hold::Lock(_) | Hold::Permit(_) => Err(Error::invalid("this call is supported only for run-once jobs")),
@@ -44,6 +44,9 @@ pub(super) async fn succeeded(hold: &Hold) -> Result<(), Error> {
 
 /// See [`LockGuard::transfer`]. Returns the ticket as a string.
 pub(crate) async fn transfer(guard: &LockGuard, within: Duration) -> Result<String, Error> {
-    check_within(within).map_err(|error| error.about(guard.name()))?;
-    park(guard, within).await.map(|ticket| ticket.to_string()).map_err(|error| Error::from(error).about(guard.name()))
+    check_within(within).map_err(|error| error.with_name_prefix(guard.name()))?;
+    park(guard, within)
+        .await
+        .map(|ticket| ticket.to_string())
+        .map_err(|error| Error::from(error).with_name_prefix(guard.name()))
 }

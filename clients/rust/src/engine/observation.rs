@@ -26,14 +26,14 @@ pub(super) struct Record {
     /// Its key in the list of current acquisitions.
     key: u64,
     started: Instant,
-    granted: Option<Instant>,
+    granted_at: Option<Instant>,
     pub(super) outcome: Outcome,
 }
 
 impl Drop for Record {
     fn drop(&mut self) {
         let now = Instant::now();
-        let granted = self.granted.unwrap_or(now);
+        let granted = self.granted_at.unwrap_or(now);
         let wait = granted - self.started;
         let hold = now - granted;
         let outcome = self.outcome;
@@ -48,19 +48,19 @@ impl Drop for Record {
 pub(super) struct LongWaits {
     /// The names that have been warned about, until the client acquires them.
     names: HashSet<LockName>,
-    last: Option<Instant>,
+    last_warning_at: Option<Instant>,
 }
 
 impl LongWaits {
     /// Returns whether a warning about this name is due, and if so records it.
     fn admit_warning(&mut self, name: &LockName) -> bool {
-        if self.names.contains(name) || self.last.is_some_and(|last| last.elapsed() < WARNING_INTERVAL) {
+        if self.names.contains(name) || self.last_warning_at.is_some_and(|last| last.elapsed() < WARNING_INTERVAL) {
             return false;
         }
         if self.names.len() == NAMES_MAX {
             self.names.clear();
         }
-        self.last = Some(Instant::now());
+        self.last_warning_at = Some(Instant::now());
         self.names.insert(name.clone())
     }
 
@@ -120,7 +120,7 @@ impl Sessions {
             Ok(held) => {
                 self.long_waits.lock().forget(locks);
                 for (held, mut record) in held.iter().zip(records) {
-                    record.granted = Some(Instant::now());
+                    record.granted_at = Some(Instant::now());
                     self.reporter.current_uses().grant(record.key);
                     held.report_to(record);
                 }
@@ -150,7 +150,7 @@ impl Sessions {
             reporter: self.reporter.clone(),
             key,
             started,
-            granted: is_granted.then_some(started),
+            granted_at: is_granted.then_some(started),
             outcome: Outcome::Cancelled,
         }
     }

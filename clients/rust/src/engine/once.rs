@@ -72,7 +72,7 @@ impl Sessions {
         is_regular: bool,
         grace: Duration,
     ) -> Result<Turn, Error> {
-        check_max_hold(job.max_hold).map_err(|error| error.about(&job.name))?;
+        check_max_hold(job.max_hold).map_err(|error| error.with_name_prefix(&job.name))?;
         let call = pin!(self.decide(job, purpose, is_regular, grace));
         self.observe(&[(job.name.clone(), Mode::Exclusive)], Kind::Run, call, Turn::acquisitions).await
     }
@@ -83,15 +83,16 @@ impl Sessions {
         // This comes before any wait, so that a period that ends meanwhile is not taken for a backfill.
         let request = RunRequest::new(job.period, retry).reporting_end().with_outage_grace(grace);
         if is_regular {
-            self.wait_for_period(job.period).await.map_err(|error| error.about(&job.name))?;
+            self.wait_for_period(job.period).await.map_err(|error| error.with_name_prefix(&job.name))?;
         }
         let limits = WaitLimits::new(Wait::Try, outage_wait_max(job, is_regular, grace));
         let attempt = |session| self.request_run(session, job, purpose, request.clone());
-        let (session, answer) = self.call_within(limits, attempt).await.map_err(|error| error.about(&job.name))?;
+        let (session, answer) =
+            self.call_within(limits, attempt).await.map_err(|error| error.with_name_prefix(&job.name))?;
 
         match answer {
             Ok(Once::Run(run)) => {
-                let held = self.hold(Hold::Run(Box::new(run)), &session, job.max_hold, grace)?;
+                let held = self.new_held(Hold::Run(Box::new(run)), &session, job.max_hold, grace)?;
                 self.admit_run(job, purpose, &held)?;
                 Ok(Turn::Run(held))
             }
@@ -105,7 +106,7 @@ impl Sessions {
                 Ok(Turn::Done(mark))
             }
             Ok(Once::Active(holder)) => Ok(Turn::Active(holder)),
-            Err(error) => Err(Error::from(error).about(&job.name)),
+            Err(error) => Err(Error::from(error).with_name_prefix(&job.name)),
         }
     }
 
@@ -170,7 +171,7 @@ impl Sessions {
         }
 
         // Closing the client also invalidates all guards, and has its own error.
-        self.check_not_closed().map_err(|error| error.about(&job.name))?;
+        self.check_not_closed().map_err(|error| error.with_name_prefix(&job.name))?;
         Err(held.loss())
     }
 }

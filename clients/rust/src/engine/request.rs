@@ -58,11 +58,11 @@ impl Request {
             }
             _ => "a ticket can only be used with a single exclusive lock".to_owned(),
         };
-        Err(self.named(Error::invalid(problem)))
+        Err(self.with_lock_names(Error::invalid(problem)))
     }
 
     /// Prefixes an error's message with the lock names.
-    pub(crate) fn named(&self, error: Error) -> Error {
+    pub(crate) fn with_lock_names(&self, error: Error) -> Error {
         match self.locks.split_first() {
             Some(((first, _), others)) => error.with_set_prefix(first, others.len()),
             None => error,
@@ -78,25 +78,29 @@ pub struct WaitLimits {
     /// The acquisition's outage grace period.
     pub(super) grace: Duration,
     /// How long a call without a timeout searches for a primary.
-    pub(super) search: Duration,
+    pub(super) search_timeout: Duration,
 }
 
 impl WaitLimits {
     /// The limits for a call that begins now. Validate the grace period with [`outage_grace`] first.
     pub fn new(wait: Wait, grace: Duration) -> Self {
-        WaitLimits { wait, started: Instant::now(), grace, search: grace }
+        WaitLimits { wait, started: Instant::now(), grace, search_timeout: grace }
     }
 
     /// A parked lock's deadline is paused during an outage, so a call without a timeout searches for longer.
     pub(super) fn with_ticket(self) -> Self {
-        if self.wait == Wait::Unlimited { WaitLimits { search: self.search.max(TRANSFER_MAX), ..self } } else { self }
+        if self.wait == Wait::Unlimited {
+            WaitLimits { search_timeout: self.search_timeout.max(TRANSFER_MAX), ..self }
+        } else {
+            self
+        }
     }
 
     pub(super) fn outage_limit(self) -> OutageLimit {
         match self.wait {
             Wait::AtMost(limit) => OutageLimit::deadline(self.started, limit),
             Wait::Try => OutageLimit::total(self.started, self.grace),
-            Wait::Unlimited => OutageLimit::each(self.search),
+            Wait::Unlimited => OutageLimit::each(self.search_timeout),
         }
     }
 }

@@ -13,7 +13,7 @@ pub(crate) struct Session {
     /// Uses explicit caching.
     pub(super) client: LockClient,
     /// Uses the caching mode from the settings.
-    usual: LockClient,
+    default_client: LockClient,
     uncached: LockClient,
     history: Arc<History>,
     /// Whether a holder lookup has been denied. Further lookups would fill the member's log with denials.
@@ -41,14 +41,14 @@ impl Session {
         drop(reported.changed().await);
         let usual = client.with_cache_mode(usual);
         let uncached = client.with_cache_mode(CacheMode::Never);
-        Ok(Session { client, usual, uncached, history, is_listing_denied: AtomicBool::new(false) })
+        Ok(Session { client, default_client: usual, uncached, history, is_listing_denied: AtomicBool::new(false) })
     }
 
     /// The handle for a request with this `cache` option (C1).
     #[inline]
     pub(crate) fn client_for_cache_option(&self, cache: Option<bool>) -> &LockClient {
         match cache {
-            None => &self.usual,
+            None => &self.default_client,
             Some(true) => &self.client,
             Some(false) => &self.uncached,
         }

@@ -45,7 +45,7 @@ pub struct Sessions {
     /// `None` if there is no hook, or once the client is closed.
     hook: Mutex<Option<Hook>>,
     pub(super) reporter: Reporter,
-    pub(super) former: FormerLocks,
+    pub(super) former_locks: FormerLocks,
     pub(super) sections: Arc<Sections>,
     pub(super) long_waits: Mutex<LongWaits>,
     pub(super) holder_lookups: Semaphore,
@@ -62,7 +62,7 @@ impl Sessions {
             answers: watch::Sender::default(),
             is_closed: watch::Sender::new(false),
             hook: Mutex::new(hook),
-            former: FormerLocks::default(),
+            former_locks: FormerLocks::default(),
             sections: Arc::default(),
             long_waits: Mutex::default(),
             holder_lookups: Semaphore::new(LOOKUPS_MAX),
@@ -72,7 +72,7 @@ impl Sessions {
 
     /// The events for the application's listener. The queue closes with the client.
     pub fn observed(&self) -> Queue<crate::listener::Event> {
-        self.reporter.observed().clone()
+        self.reporter.listener_events().clone()
     }
 
     /// The waiters and holders. Only a client with a listener records them.
@@ -190,7 +190,7 @@ impl Sessions {
     pub(super) fn forget(&self, ended: &Arc<Session>) {
         let mut stage = self.stage.lock();
         if matches!(&*stage, Stage::Open(session) if Arc::ptr_eq(session, ended)) && self.check_not_closed().is_ok() {
-            self.former.add(ended);
+            self.former_locks.add(ended);
             *stage = Stage::Idle;
         }
     }
@@ -272,7 +272,7 @@ impl Sessions {
     /// Fails if no primary confirms that the session has ended.
     pub async fn lose_locks(&self) -> Result<(), Error> {
         let Some(session) = self.take() else { return Ok(()) };
-        self.former.add(&session);
+        self.former_locks.add(&session);
         ignore_session_lost(session.lose().await)
     }
 

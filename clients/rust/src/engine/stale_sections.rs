@@ -80,7 +80,7 @@ impl Sessions {
     /// The locks with this name, from any session, under which critical sections are running.
     pub(crate) fn with_running_sections(&self, name: &LockName) -> impl Iterator<Item = OccupiedLock> + use<> {
         let current = self.with_open(|session| occupied_lock(&session.client, name.as_str()));
-        self.former.named(name).into_iter().chain(current)
+        self.former_locks.named(name).into_iter().chain(current)
     }
 
     /// Whether a critical section with an invalid guard is running under this lock. Only then does
@@ -92,7 +92,7 @@ impl Sessions {
     /// The quick check for a critical section under a cached lock. If it fails, the section must take the slow path.
     #[inline]
     pub(crate) fn is_clear(&self, name: &LockName, section: &RunningSection) -> bool {
-        !section.is_lost() && !section.follows_stale_section() && self.former.named(name).is_empty()
+        !section.is_lost() && !section.follows_stale_section() && self.former_locks.named(name).is_empty()
     }
 
     /// Returns one of these locks that has a conflicting stale critical section, together with the requested mode.

@@ -105,9 +105,9 @@ pub(super) struct Reporter(Arc<Reports>);
 
 struct Reports {
     listener: Listener,
-    last: Mutex<Option<EventKind>>,
+    last_kind: Mutex<Option<EventKind>>,
     /// Events for the application's listener. If there is no listener, the queue is closed.
-    observed: Queue<listener::Event>,
+    listener_events: Queue<listener::Event>,
     is_observed: bool,
     current_uses: CurrentUses,
 }
@@ -120,8 +120,8 @@ impl Reporter {
         }
         Reporter(Arc::new(Reports {
             listener,
-            last: Mutex::default(),
-            observed,
+            last_kind: Mutex::default(),
+            listener_events: observed,
             is_observed,
             current_uses: CurrentUses::default(),
         }))
@@ -132,8 +132,8 @@ impl Reporter {
         self.0.is_observed
     }
 
-    pub(super) fn observed(&self) -> &Queue<listener::Event> {
-        &self.0.observed
+    pub(super) fn listener_events(&self) -> &Queue<listener::Event> {
+        &self.0.listener_events
     }
 
     pub(super) fn current_uses(&self) -> &CurrentUses {
@@ -141,7 +141,7 @@ impl Reporter {
     }
 
     pub(super) fn on_use(&self, ended: Use) {
-        if self.0.observed.push(listener::Event::Use(ended)) {
+        if self.0.listener_events.push(listener::Event::Use(ended)) {
             self.report(
                 EventKind::Blocked,
                 "the listener is too slow, so the client is dropping events; move slow work out of the listener",
@@ -152,7 +152,7 @@ impl Reporter {
     /// Reports an outage only once, even though every call that fails during it notices it. Reports nothing once the
     /// client is closed.
     pub(super) fn report(&self, kind: EventKind, message: impl fmt::Display) {
-        let mut last = self.0.last.lock();
+        let mut last = self.0.last_kind.lock();
         if !matches!(
             (*last, kind),
             (Some(EventKind::Closed), _) | (Some(EventKind::Disconnected), EventKind::Disconnected)
@@ -161,10 +161,10 @@ impl Reporter {
                 *last = Some(kind);
             }
             if !matches!(kind, EventKind::Blocked | EventKind::Abandoned) {
-                self.0.observed.push(listener::Event::State(kind));
+                self.0.listener_events.push(listener::Event::State(kind));
             }
             if kind == EventKind::Closed {
-                self.0.observed.end();
+                self.0.listener_events.end();
             }
             (self.0.listener)(Event { kind, message: message.to_string() });
         }
@@ -173,6 +173,6 @@ impl Reporter {
 
 impl Drop for Reports {
     fn drop(&mut self) {
-        self.observed.end();
+        self.listener_events.end();
     }
 }

@@ -105,7 +105,7 @@ impl Presenter for Revocation {
         if self.valid_for().is_zero() {
             let message =
                 "the lock was lost before its revoke hook finished; discard your in-memory data, which may be stale";
-            return Err(Error::new(ErrorKind::Lost, message).about(&self.name));
+            return Err(Error::new(ErrorKind::Lost, message).with_name_prefix(&self.name));
         }
         Ok(())
     }

@@ -196,8 +196,8 @@ async fn present<A: Adapter>(
     held: &impl Presenter,
     presentations: &[Presentation],
 ) -> Result<Result<String, Error>, A::Error> {
-    match adapter.value(transaction, raise(presentations)).await {
-        Ok(rows) => Ok(judge(held, presentations, &rows.unwrap_or_default())),
+    match adapter.value(transaction, raise_statement(presentations)).await {
+        Ok(rows) => Ok(check_rows(held, presentations, &rows.unwrap_or_default())),
         Err(error) if has_sqlstate::<A>(&error, &[CARDINALITY_VIOLATION]) => Ok(Err(Error::invalid(WRONG_TABLE))),
         Err(error) => Err(error),
     }
@@ -208,7 +208,7 @@ async fn present<A: Adapter>(
 ///
 /// A statement without parameters does not need to be prepared, so it takes one round trip and works with any
 /// PgBouncer.
-fn raise(presentations: &[Presentation]) -> String {
+fn raise_statement(presentations: &[Presentation]) -> String {
     let rows = presentations.iter().map(|Presentation { name, slot, token, is_reader }| {
         let hex = name.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
         let written = if *is_reader { 0 } else { *token };
@@ -222,7 +222,7 @@ fn raise(presentations: &[Presentation]) -> String {
 }
 
 /// Checks each presentation against its line in the result of [`raise`]. Returns the transaction's tag.
-fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> Result<String, Error> {
+fn check_rows(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> Result<String, Error> {
     let mut lines = rows.split('\n');
     let mut tag = "";
     for presentation in presentations {
@@ -239,7 +239,7 @@ fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> R
             return Err(Error::invalid(WRONG_TABLE));
         }
         if greatest > presentation.token {
-            return Err(refusal(held, presentation, greatest));
+            return Err(rejection_error(held, presentation, greatest));
         }
         tag = id;
     }
@@ -252,7 +252,7 @@ fn has_sqlstate<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {
 
 /// The error for a token that the fence has rejected. Usually the lock is lost. If it is still valid afterwards, it was
 /// also valid when it was rejected, and an operator must find the cause.
-fn refusal(held: &impl Presenter, Presentation { name, token, .. }: &Presentation, greatest: i64) -> Error {
+fn rejection_error(held: &impl Presenter, Presentation { name, token, .. }: &Presentation, greatest: i64) -> Error {
     if let Err(loss) = held.check() {
         let message = format!("{loss}; the fence has token {greatest} for '{name}', and this lock had token {token}");
         return loss.with_message(message);

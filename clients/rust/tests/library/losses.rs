@@ -116,7 +116,7 @@ async fn a_lock_lost_after_a_ca_change_reports_the_rejection() {
         let files = [("cert", "member-1.crt"), ("key", "member-1.key"), ("ca", "ca.crt")];
         files.map(|(flag, file)| format!("--tls-{flag}={directory}/{file}")).to_vec()
     };
-    cluster.extra[0] = flags(&old);
+    cluster.extra_arguments[0] = flags(&old);
     cluster.spawn(1);
     let endpoint = cluster.endpoints[0].to_string();
     let builder = plumeria::Client::builder().endpoints([&endpoint]).lease(Duration::from_secs(8));
@@ -126,7 +126,7 @@ async fn a_lock_lost_after_a_ca_change_reports_the_rejection() {
     let permit = client.lock(Semaphore::new("b", 1)).await.expect("held");
     let with_grace = client.lock(Lock::new("c").outage_grace(Duration::from_secs(1))).await.expect("held");
     cluster.kill(1);
-    cluster.extra[0] = flags(&new);
+    cluster.extra_arguments[0] = flags(&new);
     cluster.spawn(1);
     // The client cannot distinguish this from an outage with one outdated endpoint, so the message still mentions the
     // grace period.

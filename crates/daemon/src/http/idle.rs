@@ -16,16 +16,17 @@ use tokio::sync::Notify;
 const IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// When the connection became idle, and its number.
-type Since = (Instant, u64);
+type IdleKey = (Instant, u64);
 
 /// The idle connections of one server, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct IdleConnections(Arc<Mutex<BTreeMap<Since, Arc<Notify>>>>);
+pub(super) struct IdleConnections(Arc<Mutex<BTreeMap<IdleKey, Arc<Notify>>>>);
 
 impl IdleConnections {
     /// Registers a new connection. `number` must be unique.
     pub(super) fn add(&self, number: u64) -> Arc<TrackedConnection> {
-        let tracked = TrackedConnection { all: self.clone(), number, since: Mutex::new(None), close: Arc::default() };
+        let tracked =
+            TrackedConnection { all: self.clone(), number, idle_key: Mutex::new(None), close: Arc::default() };
         tracked.set_idle(true);
         Arc::new(tracked)
     }
@@ -48,13 +49,13 @@ impl IdleConnections {
 pub(super) struct TrackedConnection {
     all: IdleConnections,
     number: u64,
-    since: Mutex<Option<Since>>,
+    idle_key: Mutex<Option<IdleKey>>,
     close: Arc<Notify>,
 }
 
 impl TrackedConnection {
     fn set_idle(&self, is_idle: bool) {
-        let mut since = self.since.lock();
+        let mut since = self.idle_key.lock();
         let mut all = self.all.0.lock();
         if let Some(earlier) = since.take() {
             all.remove(&earlier);
@@ -67,9 +68,9 @@ impl TrackedConnection {
     }
 
     /// Marks the connection as busy until the result is dropped.
-    pub(super) fn busy(self: &Arc<Self>) -> Busy {
+    pub(super) fn mark_busy(self: &Arc<Self>) -> BusyGuard {
         self.set_idle(false);
-        Busy(Arc::clone(self))
+        BusyGuard(Arc::clone(self))
     }
 
     /// Resolves when the connection must close.
@@ -85,9 +86,9 @@ impl Drop for TrackedConnection {
 }
 
 /// Marks a request as in flight.
-pub(super) struct Busy(Arc<TrackedConnection>);
+pub(super) struct BusyGuard(Arc<TrackedConnection>);
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.set_idle(true);
     }
@@ -96,11 +97,11 @@ impl Drop for Busy {
 /// A response body that keeps its connection busy until it has been sent.
 pub(super) struct BusyBody<B> {
     body: Pin<Box<B>>,
-    _busy: Busy,
+    _busy: BusyGuard,
 }
 
 impl<B> BusyBody<B> {
-    pub(super) fn new(body: B, busy: Busy) -> Self {
+    pub(super) fn new(body: B, busy: BusyGuard) -> Self {
         BusyBody { body: Box::pin(body), _busy: busy }
     }
 }

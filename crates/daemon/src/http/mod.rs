@@ -41,7 +41,7 @@ pub struct Limits {
     /// Maximum size of the request line and headers. Must be at least 8192.
     pub head_max_bytes: usize,
     /// How long a caller may go without reading any of its response.
-    pub unread_max: Duration,
+    pub write_stall_timeout: Duration,
     /// Maximum age of a connection. A request in flight still gets its response.
     pub lifetime: Option<Duration>,
     /// Whether a caller that has half-closed the connection still gets its response. If not, the response future is
@@ -65,7 +65,7 @@ where
     let idle = IdleConnections::default();
     for number in 0..=u64::MAX {
         let connection = match listener.accept().await {
-            Ok(connection) => connection.with_stall_limit(limits.unread_max),
+            Ok(connection) => connection.with_stall_limit(limits.write_stall_timeout),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
                 sleep(ACCEPT_PAUSE).await;
@@ -97,7 +97,7 @@ where
         let tracked_for_requests = Arc::clone(&tracked);
         let answer = move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(caller.clone());
-            let busy = tracked_for_requests.busy();
+            let busy = tracked_for_requests.mark_busy();
             let response = answer(request);
             async move { response.await.map(|body| BusyBody::new(body, busy)) }
         };
@@ -231,7 +231,7 @@ mod tests {
         connections_max: 1,
         head_timeout: LONG,
         head_max_bytes: 8 << 10,
-        unread_max: LONG,
+        write_stall_timeout: LONG,
         lifetime: None,
         half_close: true,
     };

@@ -20,7 +20,7 @@ pub struct Selection {
     listable: Option<Vec<String>>,
     records: Vec<Record>,
     /// Rank of the last record within the limit, once the limit has been exceeded.
-    least: Option<u64>,
+    cutoff_rank: Option<u64>,
 }
 
 impl Selection {
@@ -32,7 +32,7 @@ impl Selection {
     /// Creates a selection that only accepts records that pass the filter and start with one of the `listable`
     /// prefixes.
     pub fn filtered(query: HistoryQuery, filter: HistoryFilter, listable: Option<Vec<String>>) -> Self {
-        Selection { query, filter, listable, records: Vec::new(), least: None }
+        Selection { query, filter, listable, records: Vec::new(), cutoff_rank: None }
     }
 
     /// Whether a record with this name and number could change the result.
@@ -49,7 +49,7 @@ impl Selection {
             return false;
         }
         // The number is only the rank when sorting by position. For the other orders, `wants` checks the rank.
-        match self.least {
+        match self.cutoff_rank {
             Some(least) if self.filter.by_position => number >= least,
             _ => true,
         }
@@ -59,7 +59,7 @@ impl Selection {
     pub fn wants(&self, kind: Kind, start_ms: u64, end_ms: u64) -> bool {
         let has_wanted_kind = self.query.order == Order::Latest || kind == Kind::Wait;
         let overlaps_query = start_ms <= self.query.until_ms && end_ms >= self.query.since_ms;
-        let can_be_within_limit = match self.least {
+        let can_be_within_limit = match self.cutoff_rank {
             Some(least) if !self.filter.by_position => rank(self.query.order, start_ms, end_ms) >= least,
             _ => true,
         };
@@ -81,14 +81,14 @@ impl Selection {
     /// Returns the records, and whether there are more matches.
     pub fn finish(mut self) -> (Vec<Record>, bool) {
         self.trim();
-        (self.records, self.least.is_some())
+        (self.records, self.cutoff_rank.is_some())
     }
 
     /// Keeps the best copy of each record, filling in details from the other copies, and sorts by ascending position.
     fn merge_copies(&mut self) {
-        self.records.sort_by(|a, b| (identity(a), copy_rank(a)).cmp(&(identity(b), copy_rank(b))));
+        self.records.sort_by(|a, b| (record_key(a), copy_rank(a)).cmp(&(record_key(b), copy_rank(b))));
         self.records.dedup_by(|copy, kept| {
-            if identity(copy) != identity(kept) {
+            if record_key(copy) != record_key(kept) {
                 return false;
             }
             if kept.is_start_estimated && !copy.is_start_estimated {
@@ -131,7 +131,7 @@ impl Selection {
             self.records.truncate(limit);
             // A later record with a lower rank cannot make it into the result, so callers can skip it. There is always
             // a last record unless the limit is 0.
-            self.least = Some(self.records.last().map_or(u64::MAX, rank_of));
+            self.cutoff_rank = Some(self.records.last().map_or(u64::MAX, rank_of));
         }
     }
 }
@@ -144,7 +144,7 @@ fn rank(order: Order, start_ms: u64, end_ms: u64) -> u64 {
 }
 
 /// The key that all members' copies of a record share, ordered like [`super::Position`].
-fn identity(record: &Record) -> (u64, SessionId, Kind, &Resource) {
+fn record_key(record: &Record) -> (u64, SessionId, Kind, &Resource) {
     (record.number, record.session, record.kind, &record.resource)
 }
 

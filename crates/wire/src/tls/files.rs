@@ -19,8 +19,8 @@ use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use webpki::EndEntityCert;
 
-use super::{Sides, TlsError, TlsFiles, any_member_name, member_name};
-use crate::handshake::words;
+use super::{TlsConfigs, TlsError, TlsFiles, any_member_name, member_name};
+use crate::handshake::describe_tls_error;
 use crate::{pem, secret};
 
 /// Maximum file size. Certificates only need a few KiB.
@@ -40,15 +40,17 @@ pub(super) fn content_error(path: &Path, problem: String) -> TlsError {
 
 impl TlsFiles {
     /// A part that has an entry in `texts` is taken from there instead of its file.
-    pub(super) fn read(&self, texts: &[Option<String>; 3], member: Option<u64>) -> Result<Sides, TlsError> {
+    pub(super) fn read(&self, texts: &[Option<String>; 3], member: Option<u64>) -> Result<TlsConfigs, TlsError> {
         let [certificate, key, authority] = texts.each_ref().map(Option::as_deref);
         let wrong_authority = |problem: String| content_error(&self.authority, problem);
         let (chain, key) = identity((&self.certificate, certificate), (&self.key, key))?;
         let mut roots = RootCertStore::empty();
-        let authorities = pem::certificates(bytes(&self.authority, authority)?).map_err(wrong_authority)?;
+        let authorities = pem::certificates(read_bytes(&self.authority, authority)?).map_err(wrong_authority)?;
         for (line, root) in &authorities {
             let added = roots.add(root.clone());
-            added.map_err(|error| wrong_authority(format!("line {line}: {}", words(&error, "this certificate"))))?;
+            added.map_err(|error| {
+                wrong_authority(format!("line {line}: {}", describe_tls_error(&error, "this certificate")))
+            })?;
         }
         let authorities_fingerprint = fingerprint(&roots);
         let roots = Arc::new(roots);
@@ -75,7 +77,7 @@ impl TlsFiles {
         let client = client.map_err(unfit)?.with_root_certificates(roots);
         let mut client = client.with_client_auth_cert(chain, key).map_err(unfit)?;
         client.resumption = Resumption::disabled();
-        Ok(Sides {
+        Ok(TlsConfigs {
             server: Arc::new(server),
             client: Arc::new(client),
             validity,
@@ -99,23 +101,24 @@ impl TlsFiles {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider).build();
         let verifier = verifier.map_err(|error| content_error(&self.authority, error.to_string()))?;
         let name = ServerName::try_from(any_member_name(&self.cluster));
-        let name = name.map_err(|_| TlsError::Cluster(secret::shown(&self.cluster).into()))?;
+        let name = name.map_err(|_| TlsError::Cluster(secret::redacted(&self.cluster).into()))?;
         let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
         verified.map(drop).map_err(|error| self.rejection_error(&error))
     }
 
     fn rejection_error(&self, error: &Error) -> TlsError {
-        let problem = format!("{} (the CA is {})", words(error, "this certificate"), self.authority.display());
+        let problem =
+            format!("{} (the CA is {})", describe_tls_error(error, "this certificate"), self.authority.display());
         content_error(&self.certificate, problem)
     }
 
     fn check_names(&self, certificate: &CertificateDer<'_>, member: u64) -> Result<(), TlsError> {
         for needed in [member_name(member, &self.cluster), any_member_name(&self.cluster)] {
             if ServerName::try_from(needed.as_str()).is_err() {
-                return Err(TlsError::Cluster(secret::shown(&self.cluster).into()));
+                return Err(TlsError::Cluster(secret::redacted(&self.cluster).into()));
             }
             if !is_valid_for(certificate, &needed) {
-                let names = list(&names(certificate));
+                let names = format_names(&names(certificate));
                 let problem = format!(
                     "the certificate is for {names}, not for {needed}; issue one that contains both of this member's \
                      names"
@@ -180,8 +183,8 @@ fn identity(
     (certificate, certificate_text): (&Path, Option<&str>),
     (key, key_text): (&Path, Option<&str>),
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let chain =
-        pem::certificates(bytes(certificate, certificate_text)?).map_err(|error| content_error(certificate, error))?;
+    let chain = pem::certificates(read_bytes(certificate, certificate_text)?)
+        .map_err(|error| content_error(certificate, error))?;
     // A verifier only parses the certificates that it needs, and another verifier may need more of them.
     if let Some((line, _)) = chain.iter().find(|(_, certificate)| is_damaged(certificate)) {
         return Err(content_error(
@@ -190,7 +193,7 @@ fn identity(
         ));
     }
     let chain: Vec<_> = chain.into_iter().map(|(_, certificate)| certificate).collect();
-    let private_key = pem::private_key(bytes(key, key_text)?).map_err(|error| content_error(key, error))?;
+    let private_key = pem::private_key(read_bytes(key, key_text)?).map_err(|error| content_error(key, error))?;
     check_key((certificate, &chain), (key, &private_key))?;
     Ok((chain, private_key))
 }
@@ -282,11 +285,11 @@ pub(crate) fn uris(certificate: &CertificateDer<'_>) -> Vec<String> {
 }
 
 /// Formats the names for display.
-pub(crate) fn list(names: &[String]) -> String {
+pub(crate) fn format_names(names: &[String]) -> String {
     if names.is_empty() { "no valid DNS name".into() } else { names.join(", ") }
 }
 
-pub(super) fn bytes(path: &Path, text: Option<&str>) -> Result<Vec<u8>, TlsError> {
+pub(super) fn read_bytes(path: &Path, text: Option<&str>) -> Result<Vec<u8>, TlsError> {
     if let Some(text) = text {
         return Ok(text.into());
     }

@@ -32,7 +32,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 
 pub use self::files::{check_issued, crypto_provider, read_identity};
-pub(crate) use self::files::{is_valid_for, list, names, uris};
+pub(crate) use self::files::{format_names, is_valid_for, names, uris};
 use crate::per_process::{PerProcess, lock};
 
 /// A process's TLS files, all in PEM format, and the name of its cluster.
@@ -147,16 +147,16 @@ struct Inner {
 #[derive(Clone)]
 struct LoadedFiles {
     /// Settings from the last successful attempt.
-    sides: Sides,
+    configs: TlsConfigs,
     /// State of the files at the last attempt, successful or not.
-    stamps: [Option<Stamp>; 3],
+    stamps: [Option<FileStamp>; 3],
     /// Whether the last attempt failed.
     is_rejected: bool,
 }
 
 /// TLS settings for the listening side and the dialling side.
 #[derive(Clone)]
-pub(crate) struct Sides {
+pub(crate) struct TlsConfigs {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     validity: RangeInclusive<SystemTime>,
@@ -165,9 +165,9 @@ pub(crate) struct Sides {
     authorities_fingerprint: u32,
 }
 
-impl Sides {
+impl TlsConfigs {
     /// Counts the CA certificates that the other settings lack.
-    fn count_extra_authorities(&self, other: &Sides) -> usize {
+    fn count_extra_authorities(&self, other: &TlsConfigs) -> usize {
         self.authorities.iter().filter(|root| !other.authorities.contains(root)).count()
     }
 }
@@ -183,19 +183,19 @@ pub enum Expected {
 
 /// File metadata that reveals whether a file was changed or replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Stamp {
+struct FileStamp {
     modified_s: i64,
     modified_ns: i64,
     inode: u64,
     bytes: u64,
 }
 
-impl Stamp {
-    fn of(path: &Path) -> Option<Stamp> {
+impl FileStamp {
+    fn of(path: &Path) -> Option<FileStamp> {
         let found = fs::metadata(path).ok()?;
         let modified_s = found.mtime();
         let modified_ns = found.mtime_nsec();
-        Some(Stamp { modified_s, modified_ns, inode: found.ino(), bytes: found.size() })
+        Some(FileStamp { modified_s, modified_ns, inode: found.ino(), bytes: found.size() })
     }
 }
 
@@ -218,7 +218,7 @@ impl Tls {
 
     fn read(files: TlsFiles, texts: [Option<String>; 3], member: Option<u64>) -> Result<Tls, TlsError> {
         let stamps = files.stamps();
-        let first = LoadedFiles { sides: files.read(&texts, member)?, stamps, is_rejected: false };
+        let first = LoadedFiles { configs: files.read(&texts, member)?, stamps, is_rejected: false };
         Ok(Tls(Arc::new(Inner { files, texts, member, first, last: PerProcess::new() })))
     }
 
@@ -258,7 +258,7 @@ impl Tls {
         let read = files.read(texts, *member);
         self.last_loaded().is_rejected = read.is_err();
         let sides = read?;
-        let previous = std::mem::replace(&mut self.last_loaded().sides, sides.clone());
+        let previous = std::mem::replace(&mut self.last_loaded().configs, sides.clone());
         let added = sides.count_extra_authorities(&previous);
         let removed = previous.count_extra_authorities(&sides);
         // This is a warning because a removed CA only locks its clients out when they next connect.
@@ -285,26 +285,26 @@ impl Tls {
     /// Returns a checksum of the trusted authorities' names and keys, regardless of their order. It is stable across
     /// versions.
     pub fn authorities_fingerprint(&self) -> String {
-        format!("{:08x}", self.last_loaded().sides.authorities_fingerprint)
+        format!("{:08x}", self.last_loaded().configs.authorities_fingerprint)
     }
 
     /// Returns the validity period of the current certificate and its intermediate certificates.
     /// It ends no later than the authority's certificate expires.
     pub fn validity(&self) -> RangeInclusive<SystemTime> {
-        self.last_loaded().sides.validity.clone()
+        self.last_loaded().configs.validity.clone()
     }
 
     /// Returns whether the authority's certificate expires first, so that renewal requires another authority.
     #[doc(hidden)]
     pub fn ends_with_authority(&self) -> bool {
-        let sides = self.last_loaded().sides.clone();
+        let sides = self.last_loaded().configs.clone();
         *sides.validity.end() < sides.end_without_authority
     }
 
     /// Returns when the current certificate and its intermediate certificates expire, ignoring the authority's expiry.
     #[doc(hidden)]
     pub fn end_without_authority(&self) -> SystemTime {
-        self.last_loaded().sides.end_without_authority
+        self.last_loaded().configs.end_without_authority
     }
 
     /// Returns the name in the given member's certificate.
@@ -312,8 +312,8 @@ impl Tls {
         member_name(member, &self.0.files.cluster)
     }
 
-    pub(crate) fn sides(&self) -> Sides {
-        self.last_loaded().sides.clone()
+    pub(crate) fn configs(&self) -> TlsConfigs {
+        self.last_loaded().configs.clone()
     }
 
     pub(crate) fn expected_name(&self, expected: Expected) -> Result<ServerName<'static>, TlsError> {
@@ -322,7 +322,7 @@ impl Tls {
             Expected::Member(member) => member_name(member, cluster),
             Expected::AnyMember => any_member_name(cluster),
         };
-        ServerName::try_from(name).map_err(|_| TlsError::Cluster(crate::secret::shown(cluster).into()))
+        ServerName::try_from(name).map_err(|_| TlsError::Cluster(crate::secret::redacted(cluster).into()))
     }
 }
 
@@ -349,8 +349,8 @@ pub fn any_member_name(cluster: &str) -> String {
 }
 
 impl TlsFiles {
-    fn stamps(&self) -> [Option<Stamp>; 3] {
-        [&self.certificate, &self.key, &self.authority].map(|path| Stamp::of(path))
+    fn stamps(&self) -> [Option<FileStamp>; 3] {
+        [&self.certificate, &self.key, &self.authority].map(|path| FileStamp::of(path))
     }
 }
 

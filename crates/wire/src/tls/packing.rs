@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{AlgorithmIdentifier, PrivateKeyDer, alg_id};
 
-use super::files::{bytes, content_error};
+use super::files::{content_error, read_bytes};
 use super::{TlsError, TlsSource};
 use crate::credentials::Credentials;
 use crate::pem;
@@ -25,13 +25,13 @@ impl TlsSource {
     pub fn pack(self, endpoints: String) -> Result<Credentials, TlsError> {
         let TlsSource { files, texts: [certificate, key, authority] } = self;
         let certificates = |path, text: Option<String>| {
-            let all =
-                pem::certificates(bytes(path, text.as_deref())?).map_err(|problem| content_error(path, problem))?;
+            let all = pem::certificates(read_bytes(path, text.as_deref())?)
+                .map_err(|problem| content_error(path, problem))?;
             Ok::<String, TlsError>(all.iter().map(|(_, certificate)| section("CERTIFICATE", certificate)).collect())
         };
         let certificate = certificates(&files.certificate, certificate)?;
         let authority = certificates(&files.authority, authority)?;
-        let key = pem::private_key(bytes(&files.key, key.as_deref())?)
+        let key = pem::private_key(read_bytes(&files.key, key.as_deref())?)
             .map_err(|problem| content_error(&files.key, problem))?;
         let key = section("PRIVATE KEY", &pkcs_8(key.secret_der()));
         files.read(&[&certificate, &key, &authority].map(|text| Some(text.clone())), None)?;

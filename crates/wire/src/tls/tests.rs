@@ -261,7 +261,7 @@ fn a_client_that_stalls_in_its_handshake_counts_as_waiting_and_is_not_rejected_w
         let (_member_dir, member) = write_and_load(&ca, &ca.member(1), Some(1));
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound");
         let name = member.expected_name(Expected::AnyMember).expect("a name");
-        let mut client = rustls::ClientConnection::new(member.sides().client, name).expect("a client");
+        let mut client = rustls::ClientConnection::new(member.configs().client, name).expect("a client");
         let mut socket = std::net::TcpStream::connect(listener.address().expect("a port")).expect("connected");
         client.write_tls(&mut socket).expect("its first message is sent");
         socket.set_nonblocking(true).expect("set");

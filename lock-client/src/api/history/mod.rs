@@ -219,9 +219,9 @@ async fn find_members(endpoints: &[Endpoint], tls: Option<&Tls>) -> (Vec<Member>
 }
 
 /// A connected member and the view it knows, or the reason it could not be reached.
-type Dialled = Result<(Member, Option<ViewSummary>), QueryError>;
+type DialResult = Result<(Member, Option<ViewSummary>), QueryError>;
 
-async fn connect(address: String, tls: Option<&Tls>) -> Dialled {
+async fn connect(address: String, tls: Option<&Tls>) -> DialResult {
     let connected = dial_member(&address, tls).await?;
     let status = answer_of(&address, connected.server.service.status(context())).await?;
     Ok((Member { id: status.id, address, connected }, status.view))
@@ -229,7 +229,7 @@ async fn connect(address: String, tls: Option<&Tls>) -> Dialled {
 
 /// Finds the members of the newest view that the client has neither dialled nor reached under another address.
 /// Returns their addresses, and the ids of those whose address is hidden.
-fn missing_members(given: &BTreeSet<String>, answers: &[Dialled]) -> (Vec<String>, Vec<String>) {
+fn missing_members(given: &BTreeSet<String>, answers: &[DialResult]) -> (Vec<String>, Vec<String>) {
     let mut addresses = Vec::new();
     let mut hidden = Vec::new();
     let views = answers.iter().flatten().filter_map(|(_, view)| view.as_ref());

@@ -96,7 +96,8 @@ impl Operator {
         };
         let shared = client.shared();
         // The timer would never fire once the session has ended.
-        let pause = async { shared.within(time, shared.ended()).await.map_or(Ok(()), |()| Err(QueryError::Closed)) };
-        shared.confine(QueryError::Closed, pause).await
+        let pause =
+            async { shared.within(time, shared.until_ended()).await.map_or(Ok(()), |()| Err(QueryError::Closed)) };
+        shared.run_unless_forked(QueryError::Closed, pause).await
     }
 }

@@ -59,7 +59,7 @@ impl LockClient {
     /// # Errors
     /// Fails if the member does not respond.
     pub async fn member_status(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
-        self.shared().confine(QueryError::Closed, self.ask_member(endpoint)).await
+        self.shared().run_unless_forked(QueryError::Closed, self.ask_member(endpoint)).await
     }
 
     async fn ask_member(&self, endpoint: &str) -> Result<MemberStatus, QueryError> {
@@ -67,7 +67,7 @@ impl LockClient {
         let tls = self.tls().cloned();
         let asked = self.shared().handle.spawn(async move { member_status(&endpoint, tls.as_ref()).await });
         // The clerk's runtime runs no tasks once the session has ended.
-        match select(asked, pin!(self.shared().ended())).await {
+        match select(asked, pin!(self.shared().until_ended())).await {
             Either::Left((answer, _)) => answer.unwrap_or(Err(QueryError::Closed)),
             Either::Right(_) => Err(QueryError::Closed),
         }

@@ -29,13 +29,13 @@ pub(super) struct Acquisitions {
     /// The latest user does not use explicit caching, so the client keeps an idle grant only if it has decided to.
     pub(super) is_transient: bool,
     /// The highest fencing token that the application has read, or 0.
-    pub(super) read: u64,
+    pub(super) highest_read_token: u64,
     /// How long the most recently served waiter waited, in ns.
     pub(super) waited_ns: u64,
     /// Whether local waiters knew, after the last step, that the lock was in use.
     is_contended: bool,
     /// The latest boot time at which they knew that, in ns.
-    contended_ns: Option<u64>,
+    last_contended_ns: Option<u64>,
 }
 
 impl<W> CachedLock<W> {
@@ -48,7 +48,7 @@ impl<W> CachedLock<W> {
     /// Records that the application has read this fencing token.
     #[inline]
     pub fn on_token_read(&mut self, token: FencingToken) {
-        self.acquisitions.read = self.acquisitions.read.max(token.0);
+        self.acquisitions.highest_read_token = self.acquisitions.highest_read_token.max(token.0);
     }
 
     /// Gives up the grant with this token, if it has no user and `is_last` agrees (C3). Returns whether
@@ -69,13 +69,13 @@ impl<W> CachedLock<W> {
 
     /// Whether the client has no reason to keep this idle grant.
     pub(super) fn is_unwanted(&self, grant: Grant) -> bool {
-        self.acquisitions.is_transient && self.reuse.tried != grant.token.0 && self.waiters.is_empty()
+        self.acquisitions.is_transient && self.reuse.last_trial_token != grant.token.0 && self.waiters.is_empty()
     }
 
     /// Checks a grant that is cached because it is hot. Returns the boot time of the next check in ns, or `None` if the
     /// grant is no longer hot.
-    pub(crate) fn cool(&mut self, token: FencingToken, step: &mut Step<'_, W>) -> Option<u64> {
-        if self.reuse.tried != token.0 {
+    pub(crate) fn check_hot_grant(&mut self, token: FencingToken, step: &mut Step<'_, W>) -> Option<u64> {
+        if self.reuse.last_trial_token != token.0 {
             return None;
         }
         let cold_ns = self.last_used_ns.saturating_add(HOT_IDLE_NS);
@@ -91,7 +91,7 @@ impl<W> CachedLock<W> {
     /// Reverses the decision to keep the grant. If the grant is idle, the client releases it. Otherwise the client
     /// decides again when the acquisition ends.
     pub(crate) fn uncache(&mut self, step: &mut Step<'_, W>) {
-        self.reuse.tried = 0;
+        self.reuse.last_trial_token = 0;
         self.acquisitions.is_transient = true;
         self.settle(step);
     }
@@ -103,7 +103,7 @@ impl<W> CachedLock<W> {
 
     /// Whether the lock is in use, or its waiters knew it to be in use at or after this boot time (C6).
     pub fn was_in_use_since(&self, since_ns: u64) -> bool {
-        self.is_in_use() || self.acquisitions.contended_ns.is_some_and(|contended_ns| contended_ns >= since_ns)
+        self.is_in_use() || self.acquisitions.last_contended_ns.is_some_and(|contended_ns| contended_ns >= since_ns)
     }
 
     /// Must be called after each step. A flush does not count, because it takes no time without a hook.
@@ -112,7 +112,7 @@ impl<W> CachedLock<W> {
             !self.waiters.is_empty() && self.is_in_use() && !matches!(self.state, State::Flushing { .. });
         let was_contended = std::mem::replace(&mut self.acquisitions.is_contended, is_contended);
         if was_contended || is_contended {
-            self.acquisitions.contended_ns = Some(now_ns);
+            self.acquisitions.last_contended_ns = Some(now_ns);
         }
     }
 }

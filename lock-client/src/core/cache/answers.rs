@@ -10,22 +10,28 @@ use super::{AcquireRefusal, CachedLock, Effect, FirstTurn, Grant, LocalWaiter, S
 
 impl<W> CachedLock<W> {
     /// Handles a new grant, and serves the waiters. If another session wants the lock, the grant yields immediately.
-    pub(super) fn granted(&mut self, token: FencingToken, mode: Mode, others_waiting: bool, step: &mut Step<'_, W>) {
-        if token <= self.forced {
+    pub(super) fn accept_grant(
+        &mut self,
+        token: FencingToken,
+        mode: Mode,
+        others_waiting: bool,
+        step: &mut Step<'_, W>,
+    ) {
+        if token <= self.highest_forced_token {
             // An operator ended this grant, and the notice arrived first. Settling requests a new one.
             self.state = State::Unknown;
             return self.settle(step);
         }
 
         // A revoke can arrive before its grant. It counts unless it lets the session keep the granted mode.
-        let early_revoke = self.remembered.take();
+        let early_revoke = self.early_revoke.take();
         let yielding = if let Some((revoked, target)) = early_revoke
             && revoked == token
             && !may_keep(target, mode)
         {
-            Some(self.yielding(target, step.now_ns, FirstTurn::Owed))
+            Some(self.new_yielding(target, step.now_ns, FirstTurn::Owed))
         } else if others_waiting {
-            Some(self.yielding(None, step.now_ns, FirstTurn::Owed))
+            Some(self.new_yielding(None, step.now_ns, FirstTurn::Owed))
         } else {
             None
         };
@@ -79,12 +85,12 @@ impl<W> CachedLock<W> {
     /// Handles the answer to a downgrade. `revoked` means that the client has to give up the shared grant too.
     fn on_downgrade(&mut self, before: Grant, revoked: bool, outcome: &Outcome, now_ns: u64) {
         let grant = Grant { mode: Mode::Shared, ..before };
-        let is_still_held = *outcome == Outcome::Downgraded && grant.token > self.forced;
+        let is_still_held = *outcome == Outcome::Downgraded && grant.token > self.highest_forced_token;
         if !is_still_held {
             return self.on_grant_unknown_to_server(grant);
         }
 
-        let yielding = if revoked { Some(self.yielding(None, now_ns, FirstTurn::NotOwed)) } else { None };
+        let yielding = if revoked { Some(self.new_yielding(None, now_ns, FirstTurn::NotOwed)) } else { None };
         self.state = State::Held { grant, yielding };
     }
 
@@ -94,14 +100,14 @@ impl<W> CachedLock<W> {
         self.state = State::Asking { number, mode, queued: true };
         // A revoke overtook this answer, so the server has probably granted the acquire since. If the resent acquire is
         // queued too, the revoke was for an earlier grant.
-        if is_first_answer && self.remembered.is_some() {
+        if is_first_answer && self.early_revoke.is_some() {
             step.outbox.ask_again(number, self.name.clone(), mode);
         }
     }
 
     fn on_acquire(&mut self, number: RequestNumber, mode: Mode, outcome: Outcome, step: &mut Step<'_, W>) {
         match outcome {
-            Outcome::Granted { token, others_waiting } => self.granted(token, mode, others_waiting, step),
+            Outcome::Granted { token, others_waiting } => self.accept_grant(token, mode, others_waiting, step),
             Outcome::Queued => self.on_queued(number, mode, step),
             // The acquire overtook a release, or the session has a grant that the client does not know about. Instead
             // of using this grant, the client releases it and requests a new one.
@@ -116,7 +122,7 @@ impl<W> CachedLock<W> {
     }
 
     fn on_refused(&mut self, refusal: &AcquireRefusal, step: &mut Step<'_, W>) {
-        self.refuse(refusal, step);
+        self.reject_waiters(refusal, step);
         // A resent acquire may still have its place in the queue, or a grant. Settling cancels it.
         if self.queued().is_none() {
             self.state = State::Unknown;
@@ -135,19 +141,19 @@ impl<W> CachedLock<W> {
         match (outcome, requeue) {
             (Outcome::Released { requeued: Some(Requeued::Queued) }, Some(mode)) => self.on_queued(number, mode, step),
             (Outcome::Released { requeued: Some(Requeued::Granted { token, others_waiting }) }, Some(mode)) => {
-                self.granted(token, mode, others_waiting, step);
+                self.accept_grant(token, mode, others_waiting, step);
             }
             // The server rejected a transfer, so the session still has the grant.
             (Outcome::LimitReached { .. } | Outcome::Denied { .. }, None) => {
                 self.release(token, self.wanted_mode(), step)
             }
             (Outcome::LimitReached { limit }, _) => {
-                self.refuse(&AcquireRefusal::Limit(limit), step);
+                self.reject_waiters(&AcquireRefusal::Limit(limit), step);
                 self.release(token, None, step);
             }
             // The server never denies a release, only the acquire that it carries.
             (Outcome::Denied { reason }, _) => {
-                self.refuse(&AcquireRefusal::Denied(reason), step);
+                self.reject_waiters(&AcquireRefusal::Denied(reason), step);
                 self.release(token, None, step);
             }
             // Released, or not held. If the server still regards the session as the holder, it
@@ -156,11 +162,11 @@ impl<W> CachedLock<W> {
         }
     }
 
-    fn refuse(&mut self, refusal: &AcquireRefusal, step: &mut Step<'_, W>) {
+    fn reject_waiters(&mut self, refusal: &AcquireRefusal, step: &mut Step<'_, W>) {
         // A set's rejected request also asked for other locks, so it says nothing about the later waiters. Each claimer
         // gets its own answer.
-        let first = self.claimers();
-        let refused = if self.assembling.is_some() { 1.max(first) } else { self.waiters.len() };
+        let first = self.claimer_count();
+        let refused = if self.assembling_set.is_some() { 1.max(first) } else { self.waiters.len() };
         for LocalWaiter { waiter, .. } in self.waiters.drain(first..refused.min(self.waiters.len())) {
             step.effects.push(Effect::Refuse { waiter, refusal: refusal.clone() });
         }

@@ -26,11 +26,11 @@ impl<W> CachedLock<W> {
     #[inline]
     pub fn end_cached(&mut self, term: u64, token: FencingToken) -> bool {
         // Guards with tokens up to `uncounted` stopped being counted when the client confirmed their forced release.
-        if term == self.term && token > self.uncounted {
+        if term == self.term && token > self.highest_uncounted_token {
             self.users -= 1;
             self.exclusive = false;
             self.forget_unused_guarantee();
-        } else if token > self.uncounted {
+        } else if token > self.highest_uncounted_token {
             self.end_stale_guard(term);
         }
 
@@ -43,7 +43,7 @@ impl<W> CachedLock<W> {
 
     /// The grant, if the shell may lend it to successive users without calling the core. The shell must call
     /// [`CachedLock::on_recalled`] before any other method.
-    pub(crate) fn lendable(&self) -> Option<GuardKey> {
+    pub(crate) fn lendable_grant(&self) -> Option<GuardKey> {
         let State::Held { grant, .. } = self.state else { return None };
         // The core must see the acquisition that wins a trial.
         let is_lendable =

@@ -49,7 +49,7 @@ impl<W> CachedLock<W> {
                 self.make_stale(1);
                 // `make_stale` counts a hook only if it has a guarantee, so only then must the count drop when it
                 // returns.
-                let hook = if self.guaranteed_ns > 0 { Some(token) } else { None };
+                let hook = if self.guaranteed_until_ns > 0 { Some(token) } else { None };
                 self.state = State::Ending { hook };
             }
             State::Held { grant: Grant { used: true, .. }, .. } | State::Forced { .. } => {
@@ -72,6 +72,6 @@ impl<W> CachedLock<W> {
         let waiters = self.waiters.drain(..).map(|waiter| waiter.waiter);
         let all = waiters.chain(upgrader.map(|upgrader| upgrader.waiter));
         step.effects.extend(all.map(|waiter| Effect::End { waiter }));
-        self.assembling = None;
+        self.assembling_set = None;
     }
 }

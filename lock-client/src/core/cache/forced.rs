@@ -18,12 +18,12 @@ impl<W> CachedLock<W> {
     ///
     /// `valid_until_ns` is a boot time beyond which no guard has reported being valid.
     pub fn on_forced(&mut self, token: FencingToken, valid_until_ns: u64, step: &mut Step<'_, W>) {
-        if token <= self.forced {
+        if token <= self.highest_forced_token {
             return self.on_forced_again(token, valid_until_ns, step);
         }
 
         // Tokens only increase, so this grant and all earlier ones are dead.
-        self.forced = token;
+        self.highest_forced_token = token;
         match self.state {
             // Users or the revoke hook may still write. `settle` confirms once they have stopped.
             State::Held { grant, .. } if grant.token <= token => {
@@ -48,9 +48,9 @@ impl<W> CachedLock<W> {
                 // The ended grant may belong to this acquire, in which case the acquire has lost its place in the
                 // queue.
                 step.outbox.ask_again(number, self.name.clone(), mode);
-                self.confirm(token, step);
+                self.release_unused_grant(token, step);
             }
-            _ => self.confirm(token, step),
+            _ => self.release_unused_grant(token, step),
         }
     }
 
@@ -70,28 +70,28 @@ impl<W> CachedLock<W> {
 
     /// The server does not know the grant, because an operator ended it. The notice may still arrive.
     pub(super) fn on_grant_unknown_to_server(&mut self, grant: Grant) {
-        self.forced = self.forced.max(grant.token);
-        self.state = State::Forced { token: self.forced, hook: None, valid_until_ns: None };
+        self.highest_forced_token = self.highest_forced_token.max(grant.token);
+        self.state = State::Forced { token: self.highest_forced_token, hook: None, valid_until_ns: None };
     }
 
     /// Stops counting the users of the ended grant, and sends the release that confirms its end.
     pub(super) fn confirm_forced(&mut self, token: FencingToken, step: &mut Step<'_, W>) {
         self.users = 0;
         self.exclusive = false;
-        self.stale = None;
+        self.stale_users = None;
         self.graces.clear();
-        self.uncounted = token;
+        self.highest_uncounted_token = token;
         self.release(token, self.wanted_mode(), step);
     }
 
     /// Guards for grants up to this token are invalid. 0 if no grant was forcibly released.
     pub fn forced(&self) -> FencingToken {
-        self.forced
+        self.highest_forced_token
     }
 
     /// Releases a grant that the client is not using. This is allowed while another request is unanswered (L13),
     /// because the answer does not matter and the release cannot end another grant.
-    pub(super) fn confirm(&self, token: FencingToken, step: &mut Step<'_, W>) {
+    pub(super) fn release_unused_grant(&self, token: FencingToken, step: &mut Step<'_, W>) {
         step.outbox.send(Command::Release { name: self.name.clone(), token, requeue: None });
     }
 }

@@ -44,64 +44,68 @@ impl<W> CachedLock<W> {
     /// Lets the current users rely on the grant until this boot time, in ns.
     pub fn keep_until(&mut self, until_ns: u64) {
         if self.users > 0 || self.is_flushing() {
-            self.guaranteed_ns = self.guaranteed_ns.max(until_ns);
+            self.guaranteed_until_ns = self.guaranteed_until_ns.max(until_ns);
         }
     }
 
     /// The boot time until which stale users may rely on the grant, in ns, or `None` if there are none. The caller must
     /// call [`CachedLock::settle`] at that time.
     pub fn stale_until_ns(&self) -> Option<u64> {
-        self.stale.map(|stale| if stale.is_awaited { u64::MAX } else { stale.until_ns })
+        self.stale_users.map(|stale| if stale.is_awaited { u64::MAX } else { stale.until_ns })
     }
 
     /// Sets whether the stale users count until they drop their guards, regardless of their guarantee.
     pub(super) fn wait_for_stale_users(&mut self, is_awaited: bool) {
-        self.stale = self.stale.map(|stale| StaleUsers { is_awaited, ..stale });
+        self.stale_users = self.stale_users.map(|stale| StaleUsers { is_awaited, ..stale });
     }
 
     /// Counts this many users from the current lease term as stale, if they have a guarantee.
     pub(super) fn make_stale(&mut self, count: u32) {
-        if count > 0 && self.guaranteed_ns > 0 {
-            let stale =
-                self.stale.get_or_insert(StaleUsers { count: 0, term: self.term, until_ns: 0, is_awaited: false });
+        if count > 0 && self.guaranteed_until_ns > 0 {
+            let stale = self.stale_users.get_or_insert(StaleUsers {
+                count: 0,
+                term: self.term,
+                until_ns: 0,
+                is_awaited: false,
+            });
             stale.count += count;
-            stale.until_ns = stale.until_ns.max(self.guaranteed_ns);
+            stale.until_ns = stale.until_ns.max(self.guaranteed_until_ns);
         }
     }
 
     /// Records that a guard from an earlier lease term was dropped.
     pub(super) fn end_stale_guard(&mut self, term: u64) {
-        if self.stale.is_some_and(|stale| stale.term == term) {
+        if self.stale_users.is_some_and(|stale| stale.term == term) {
             self.end_stale_user();
         }
     }
 
     /// Records that one stale user has stopped.
     pub(super) fn end_stale_user(&mut self) {
-        let Some(stale) = &mut self.stale else { return };
+        let Some(stale) = &mut self.stale_users else { return };
         if stale.count > 1 {
             stale.count -= 1;
         } else {
-            self.stale = None;
+            self.stale_users = None;
         }
     }
 
     /// Forgets the stale users if their guarantee has expired.
     pub(super) fn expire_guarantee(&mut self, now_ns: u64) {
-        self.stale.take_if(|stale| !stale.is_awaited && stale.until_ns <= now_ns);
+        self.stale_users.take_if(|stale| !stale.is_awaited && stale.until_ns <= now_ns);
     }
 
     /// Forgets the guarantee if no user or hook can rely on it.
     #[inline]
     pub(super) fn forget_unused_guarantee(&mut self) {
         if self.users == 0 && matches!(self.state, State::Held { .. } | State::Releasing { .. }) {
-            self.guaranteed_ns = 0;
+            self.guaranteed_until_ns = 0;
         }
     }
 
     /// Whether a local user relies on the grant.
     #[inline]
     pub(crate) fn has_users(&self) -> bool {
-        self.users > 0 || self.stale.is_some() || self.is_kept_for_section()
+        self.users > 0 || self.stale_users.is_some() || self.is_kept_for_section()
     }
 }

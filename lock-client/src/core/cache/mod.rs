@@ -109,7 +109,7 @@ struct Yielding {
     starts_left: u32,
     starts_until_ns: u64,
     /// The next waiter is served even after `starts_until_ns`.
-    owes_first: bool,
+    owes_first_turn: bool,
     /// The boot time at which the server last asked for the grant back, in ns.
     revoked_ns: u64,
 }
@@ -126,7 +126,7 @@ impl Yielding {
     /// Whether the grant may still serve this waiter at boot time `now_ns` (L14).
     fn admits(&self, waiter: WaiterId, now_ns: u64) -> bool {
         let is_within_limits = self.starts_left > 0 && now_ns < self.starts_until_ns;
-        waiter <= self.last_waiter && (is_within_limits || self.owes_first)
+        waiter <= self.last_waiter && (is_within_limits || self.owes_first_turn)
     }
 }
 
@@ -161,31 +161,31 @@ pub struct CachedLock<W> {
     term: u64,
     /// The boot time until which the current users or the revoke hook may rely on the grant, in ns, or 0 if they have
     /// no guarantee.
-    guaranteed_ns: u64,
+    guaranteed_until_ns: u64,
     /// Users whose guards are invalid, but who may still rely on a guarantee (L28).
-    stale: Option<StaleUsers>,
+    stale_users: Option<StaleUsers>,
     /// The highest fencing token under which a stale critical section is running, or 0. `None` after the close, which
     /// does not wait for sections.
     stale_section: Option<FencingToken>,
     waiters: VecDeque<LocalWaiter<W>>,
     next_waiter: u64,
     /// The lock set that requested the grant, until its user is served.
-    assembling: Option<SetId>,
+    assembling_set: Option<SetId>,
     /// The user that is waiting for an upgrade. It still counts as a user.
     upgrader: Option<Upgrader<W>>,
     /// An unanswered release that has been followed by an acquire. Its user may still be waiting for it to be written
     /// (C2).
     passed_release: Option<RequestNumber>,
     /// A revoke for a grant that may be on its way to the client.
-    remembered: Option<(FencingToken, Option<Mode>)>,
+    early_revoke: Option<(FencingToken, Option<Mode>)>,
     /// The highest fencing token of a grant that an operator ended, or 0. Guards for this grant and earlier ones are
     /// invalid.
-    forced: FencingToken,
+    highest_forced_token: FencingToken,
     /// The highest fencing token of a grant with a value, or 0. Such a grant is released after its last acquisition
     /// ends (L27). A grant that has lost only some of its users is treated the same way.
-    published: FencingToken,
+    highest_published_token: FencingToken,
     /// Guards for grants up to this token do not count as users, even if they have not been dropped.
-    uncounted: FencingToken,
+    highest_uncounted_token: FencingToken,
     /// Boot time, in ns.
     last_used_ns: u64,
     reuse: Reuse,
@@ -204,19 +204,19 @@ impl<W> CachedLock<W> {
             graces: Vec::new(),
             exclusive: false,
             term,
-            guaranteed_ns: 0,
-            stale: None,
+            guaranteed_until_ns: 0,
+            stale_users: None,
             stale_section: Some(FencingToken(0)),
             // Most locks never have two waiters, and an empty queue would grow to a capacity of four.
             waiters: VecDeque::with_capacity(1),
             next_waiter: 0,
-            assembling: None,
+            assembling_set: None,
             upgrader: None,
             passed_release: None,
-            remembered: None,
-            forced: FencingToken(0),
-            published: FencingToken(0),
-            uncounted: FencingToken(0),
+            early_revoke: None,
+            highest_forced_token: FencingToken(0),
+            highest_published_token: FencingToken(0),
+            highest_uncounted_token: FencingToken(0),
             last_used_ns: 0,
             reuse: Reuse::default(),
             acquisitions: Acquisitions::default(),
@@ -226,19 +226,19 @@ impl<W> CachedLock<W> {
 
     /// Records that the application is publishing a value with this grant.
     pub fn on_published(&mut self, token: FencingToken) {
-        self.published = self.published.max(token);
+        self.highest_published_token = self.highest_published_token.max(token);
     }
 
     /// Whether the grant may have a value.
     fn has_value(&self) -> bool {
-        matches!(self.state, State::Held { grant, .. } if grant.token <= self.published)
+        matches!(self.state, State::Held { grant, .. } if grant.token <= self.highest_published_token)
     }
 
     /// Whether the current users allow another one in this mode. If there are none, a grant that still carries an
     /// earlier user's value admits no new user.
     fn is_free_for(&self, mode: Mode) -> bool {
         let fits = if self.users == 0 { !self.has_value() } else { mode == Mode::Shared && !self.exclusive };
-        fits && self.stale.is_none()
+        fits && self.stale_users.is_none()
     }
 
     /// Ends an acquisition like [`CachedLock::end_cached`], but does not keep the lock cached. If no other user
@@ -300,7 +300,7 @@ impl<W> CachedLock<W> {
         let fits_state = match self.state {
             State::Held { grant, .. } => {
                 let covers_users = grant.mode == Mode::Exclusive || !self.exclusive;
-                grant.token > self.forced && covers_users
+                grant.token > self.highest_forced_token && covers_users
             }
             // Shared users keep the lock during a downgrade, and during the flush before it.
             State::Flushing { to: Some(_), .. } | State::Downgrading { .. } => !self.exclusive,
@@ -320,7 +320,7 @@ impl<W> CachedLock<W> {
         // Users become stale when their lease term ends. Only those with a grace period then stay in `users`, and the
         // lock serves no new user until the stale ones are gone.
         let has_user_without_grace = self.users as usize > self.graces.len();
-        if has_user_without_grace && self.stale.is_some() {
+        if has_user_without_grace && self.stale_users.is_some() {
             return false;
         }
 
@@ -335,11 +335,11 @@ impl<W> CachedLock<W> {
         self.advance_claims(step);
 
         match self.state {
-            State::Unknown => self.ask(step),
+            State::Unknown => self.request_lock(step),
             // The set has left the front of the queue, so the request is up to the next waiter.
             State::Gathering { set } if self.front_set() != Some(set) => {
                 self.state = State::Unknown;
-                self.ask(step);
+                self.request_lock(step);
             }
             State::Releasing { number, token, requeue: None } => self.reacquire_during_release(number, token, step),
             State::Asking { number, mode, queued } if !self.is_request_still_useful(mode) => {
@@ -358,7 +358,7 @@ impl<W> CachedLock<W> {
     fn reacquire_during_release(&mut self, release: RequestNumber, token: FencingToken, step: &mut Step<'_, W>) {
         let Some(mode) = self.wanted_mode() else { return };
         // A transfer carries no acquire, so that its rejection affects no waiter.
-        let is_transfer = step.outbox.tickets.uses.contains_key(&release);
+        let is_transfer = step.outbox.tickets.unanswered_requests.contains_key(&release);
         if is_transfer {
             return;
         }
@@ -368,20 +368,20 @@ impl<W> CachedLock<W> {
             return self.release(token, Some(mode), step);
         }
         // Confirming a forced release is rare, so that case keeps the simple order.
-        if token > self.forced {
+        if token > self.highest_forced_token {
             self.passed_release = Some(release);
-            self.ask(step);
+            self.request_lock(step);
         }
     }
 
     /// Cancels an acquire whose grant no waiter needs. If it was never sent, it is just removed from the outbox.
     fn cancel_acquire(&mut self, acquire: RequestNumber, is_queued: bool, step: &mut Step<'_, W>) {
         // A set's request also covers other locks, so it is not withdrawn.
-        if self.assembling.is_none() {
+        if self.assembling_set.is_none() {
             let is_withdrawn = step.outbox.withdraw(acquire);
             if is_withdrawn {
                 self.state = State::Unknown;
-                return self.ask(step);
+                return self.request_lock(step);
             }
         }
 
@@ -439,8 +439,8 @@ impl<W> CachedLock<W> {
 
     /// Requests the lock for the first waiter, if there is one. The client has no grant, and at most a plain
     /// release is unanswered.
-    fn ask(&mut self, step: &mut Step<'_, W>) {
-        self.remembered = None;
+    fn request_lock(&mut self, step: &mut Step<'_, W>) {
+        self.early_revoke = None;
         if let Some(set) = self.front_set() {
             return self.gather(set, step);
         }
@@ -470,12 +470,12 @@ impl<W> CachedLock<W> {
                     return;
                 }
                 yielding.starts_left = yielding.starts_left.saturating_sub(1);
-                yielding.owes_first = false;
+                yielding.owes_first_turn = false;
             }
 
             let Some(LocalWaiter { mode, since_ns, waiter, .. }) = self.waiters.pop_front() else { return };
             // If a lock set requested this grant, then this waiter is that set, and it now has its lock.
-            self.assembling = None;
+            self.assembling_set = None;
             grant.used = true;
             self.users += 1;
             self.exclusive = mode == Mode::Exclusive;
@@ -498,17 +498,18 @@ impl<W> CachedLock<W> {
         // A lock set or a claim only gets the grant that its own request obtained.
         let is_meant_for_waiter = match waiter.want {
             Want::Any | Want::Claimed => true,
-            Want::Set(set) => Some(set) == self.assembling,
+            Want::Set(set) => Some(set) == self.assembling_set,
             Want::Claim(_) => false,
         };
         // A token that the application has read is not reused, except by overlapping shared acquisitions (C3).
-        let needs_new_token = waiter.needs_unread_token && self.users == 0 && grant.token.0 <= self.acquisitions.read;
+        let needs_new_token =
+            waiter.needs_unread_token && self.users == 0 && grant.token.0 <= self.acquisitions.highest_read_token;
 
         self.is_free_for(waiter.mode) && grant.mode.covers(waiter.mode) && is_meant_for_waiter && !needs_new_token
     }
 
     /// The state of a grant that begins to yield at `now_ns`. It serves only users that are already waiting.
-    fn yielding(&self, to: Option<Mode>, now_ns: u64, first_turn: FirstTurn) -> Yielding {
+    fn new_yielding(&self, to: Option<Mode>, now_ns: u64, first_turn: FirstTurn) -> Yielding {
         // If there has never been a waiter, this value does not matter.
         let last_waiter = WaiterId(self.next_waiter.saturating_sub(1));
         Yielding {
@@ -516,14 +517,14 @@ impl<W> CachedLock<W> {
             last_waiter,
             starts_left: YIELD_STARTS_MAX,
             starts_until_ns: now_ns.saturating_add(YIELD_WINDOW_NS),
-            owes_first: first_turn == FirstTurn::Owed,
+            owes_first_turn: first_turn == FirstTurn::Owed,
             revoked_ns: now_ns,
         }
     }
 
     /// The state of a grant that serves no more users.
     fn fully_yielded(&self) -> Yielding {
-        Yielding { starts_left: 0, ..self.yielding(None, 0, FirstTurn::NotOwed) }
+        Yielding { starts_left: 0, ..self.new_yielding(None, 0, FirstTurn::NotOwed) }
     }
 
     /// The number and mode of a queued acquire.

@@ -29,7 +29,7 @@ impl<W> CachedLock<W> {
 
         // A user that has lost its lease may still rely on the shared grant, either because it was guaranteed more time
         // (L28), or because its critical section has not ended (C11).
-        let has_lost_users = self.stale.is_some() || self.is_kept_for_section();
+        let has_lost_users = self.stale_users.is_some() || self.is_kept_for_section();
         let is_alone = self.users == 1 && !has_lost_users;
         // `step.live` says whether the lease is in force. An upgrade must not overtake local waiters (L14).
         let is_valid = step.live && self.is_alive(guard);
@@ -59,9 +59,9 @@ impl<W> CachedLock<W> {
             _ => None,
         };
         // An operator may have ended the grant while the answer was in flight (L23).
-        let held = grant.filter(|grant| grant.token > self.forced);
+        let held = grant.filter(|grant| grant.token > self.highest_forced_token);
         match held {
-            Some(grant) => self.hold(grant, revoked, step.now_ns),
+            Some(grant) => self.return_to_held(grant, revoked, step.now_ns),
             None => self.on_grant_unknown_to_server(before),
         }
 
@@ -77,15 +77,15 @@ impl<W> CachedLock<W> {
     }
 
     /// Returns to the Held state after an upgrade, and applies any revoke that arrived in the meantime.
-    fn hold(&mut self, grant: Grant, revoked: bool, now_ns: u64) {
-        let early_revoke = self.remembered.take();
+    fn return_to_held(&mut self, grant: Grant, revoked: bool, now_ns: u64) {
+        let early_revoke = self.early_revoke.take();
         let yielding = if revoked {
-            Some(self.yielding(None, now_ns, FirstTurn::NotOwed))
+            Some(self.new_yielding(None, now_ns, FirstTurn::NotOwed))
         } else if let Some((token, target)) = early_revoke
             && token == grant.token
             && !may_keep(target, grant.mode)
         {
-            Some(self.yielding(target, now_ns, FirstTurn::NotOwed))
+            Some(self.new_yielding(target, now_ns, FirstTurn::NotOwed))
         } else {
             None
         };
@@ -96,6 +96,6 @@ impl<W> CachedLock<W> {
     /// Whether the guard is valid while the lease is in force.
     pub(super) fn is_alive(&self, guard: GuardKey) -> bool {
         let counts = guard.term == self.term || (!self.closed && self.grace_index(guard).is_some());
-        counts && guard.token > self.forced
+        counts && guard.token > self.highest_forced_token
     }
 }

@@ -19,7 +19,7 @@ impl<W> CachedLock<W> {
     pub fn on_revoke(&mut self, token: FencingToken, target: Option<Mode>, step: &mut Step<'_, W>) -> bool {
         // A revoked lock *yields*: it serves a few more local waiters for a short time, and is then given back (L14).
         // Only a grant that has just arrived owes its first waiter a turn beyond that time.
-        let requested = self.yielding(target, step.now_ns, FirstTurn::NotOwed);
+        let requested = self.new_yielding(target, step.now_ns, FirstTurn::NotOwed);
         let is_news = match &mut self.state {
             State::Held { grant, yielding } if grant.token == token => {
                 // A late duplicate of a revoke can ask for a downgrade that has already happened.
@@ -42,7 +42,7 @@ impl<W> CachedLock<W> {
 
             // In these four states, the revoked grant may be on its way to the client.
             State::Asking { number, mode, queued } => {
-                let is_new_grant = self.remembered.is_none_or(|(known, _)| known < token);
+                let is_new_grant = self.early_revoke.is_none_or(|(known, _)| known < token);
                 if *queued && is_new_grant {
                     // The server has probably granted this acquire, and the grant notice is lost or late. The server
                     // answers a resent acquire with its current state, and so with the grant.
@@ -61,7 +61,7 @@ impl<W> CachedLock<W> {
             State::Gathering { .. } => {
                 // The lock must stay ready for its set's request. `release` would change the state, but `confirm` only
                 // sends the release. The set has not been requested yet, so this cannot end one of its grants.
-                self.confirm(token, step);
+                self.release_unused_grant(token, step);
                 true
             }
             State::Unknown => {
@@ -117,9 +117,9 @@ impl<W> CachedLock<W> {
     /// later grant or lets the session keep less of the same grant.
     fn store_early_revoke(&mut self, token: FencingToken, target: Option<Mode>) -> bool {
         let is_news =
-            self.remembered.is_none_or(|(known, lowest)| known < token || (known == token && lowest > target));
+            self.early_revoke.is_none_or(|(known, lowest)| known < token || (known == token && lowest > target));
         if is_news {
-            self.remembered = Some((token, target));
+            self.early_revoke = Some((token, target));
         }
         is_news
     }
@@ -133,10 +133,12 @@ impl<W> CachedLock<W> {
         step: &mut Step<'_, W>,
     ) {
         match self.state {
-            State::Asking { number, mode, .. } if number == acquire => self.granted(token, mode, others_waiting, step),
+            State::Asking { number, mode, .. } if number == acquire => {
+                self.accept_grant(token, mode, others_waiting, step)
+            }
             // The notice arrived before the answer to the release.
             State::Releasing { number, requeue: Some(mode), .. } if number == acquire => {
-                self.granted(token, mode, others_waiting, step);
+                self.accept_grant(token, mode, others_waiting, step);
             }
             _ => {}
         }

@@ -60,7 +60,7 @@ impl Score {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reuse {
     /// The token of the last grant that had a trial, or 0.
-    pub(super) tried: u64,
+    pub(super) last_trial_token: u64,
     is_on_trial: bool,
     has_won: bool,
     /// Whether the shell counts the lock as cached.
@@ -93,12 +93,12 @@ impl<W> CachedLock<W> {
     /// If so, the shell calls [`CachedLock::begin_trial`] or [`CachedLock::give_up`].
     pub(crate) fn is_undecided(&self, guard: GuardKey) -> bool {
         let is_held = matches!(self.state, State::Held { grant, .. } if grant.token == guard.token);
-        is_held && self.reuse.tried != guard.token.0 && self.is_idle()
+        is_held && self.reuse.last_trial_token != guard.token.0 && self.is_idle()
     }
 
     /// Keeps this grant in the client's cache.
     pub(crate) fn begin_trial(&mut self, token: FencingToken) {
-        self.reuse.tried = token.0;
+        self.reuse.last_trial_token = token.0;
         self.reuse.is_on_trial = true;
     }
 
@@ -114,7 +114,7 @@ impl<W> CachedLock<W> {
     /// Whether the lock counts as cached, if that has changed since the last call. It counts from the moment a grant
     /// becomes idle, including during further acquisitions.
     #[inline]
-    pub(crate) fn recount(&mut self) -> Option<bool> {
+    pub(crate) fn update_is_counted(&mut self) -> Option<bool> {
         let is_cached = matches!(self.state, State::Held { .. }) && (self.reuse.is_counted || self.is_idle());
         (std::mem::replace(&mut self.reuse.is_counted, is_cached) != is_cached).then_some(is_cached)
     }

@@ -35,9 +35,9 @@ impl<W> CachedLock<W> {
         if self.is_gathered(set)
             && let Some(front) = self.waiters.front()
         {
-            self.remembered = None;
+            self.early_revoke = None;
             self.state = State::Asking { number, mode: front.mode, queued: false };
-            self.assembling = Some(set);
+            self.assembling_set = Some(set);
         }
     }
 
@@ -58,22 +58,22 @@ impl<W> CachedLock<W> {
 
     /// Whether the set that requested the lock has stopped waiting for it.
     pub(super) fn is_abandoned_by_set(&self) -> bool {
-        self.assembling.is_some() && self.front_set() != self.assembling
+        self.assembling_set.is_some() && self.front_set() != self.assembling_set
     }
 
     /// Dissolves the set that requested the lock, if it cannot get the grant.
     pub(super) fn end_assembly(&mut self, step: &mut Step<'_, W>) {
-        if self.assembling.is_none() {
+        if self.assembling_set.is_none() {
             return;
         }
-        let is_set_waiting = self.front_set() == self.assembling;
+        let is_set_waiting = self.front_set() == self.assembling_set;
         match self.state {
             State::Asking { .. } => return,
             State::Held { .. } if is_set_waiting => return,
             _ => {}
         }
 
-        self.assembling = None;
+        self.assembling_set = None;
         if is_set_waiting && let Some(LocalWaiter { waiter, .. }) = self.waiters.pop_front() {
             step.effects.push(Effect::Dissolve { waiter });
         }

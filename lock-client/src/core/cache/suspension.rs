@@ -30,7 +30,9 @@ impl<W> CachedLock<W> {
 
     /// A guard's index in `graces`.
     pub(super) fn grace_index(&self, guard: GuardKey) -> Option<usize> {
-        self.graces.iter().position(|grace| *grace == (guard.term, guard.grace) && guard.token > self.uncounted)
+        self.graces
+            .iter()
+            .position(|grace| *grace == (guard.term, guard.grace) && guard.token > self.highest_uncounted_token)
     }
 
     /// The first step in ending an acquisition. Returns the lease term with which the caller should end it.
@@ -78,7 +80,7 @@ impl<W> CachedLock<W> {
             | State::Upgrading { grant, .. }
                 if self.users > 0 =>
             {
-                self.published = self.published.max(grant.token);
+                self.highest_published_token = self.highest_published_token.max(grant.token);
             }
             State::Held { yielding, .. } => *yielding = Some(given_up),
             State::Flushing { revoked, .. } | State::Downgrading { revoked, .. } | State::Upgrading { revoked, .. } => {

@@ -39,7 +39,7 @@ impl<W> CachedLock<W> {
     pub(super) fn send_transfer(&self, token: FencingToken, step: &mut Step<'_, W>) -> Option<RequestNumber> {
         let transfer = step.outbox.tickets.planned(&self.name, token)?;
         let number = step.outbox.send(Command::Release { name: self.name.clone(), token, requeue: None });
-        step.outbox.tickets.uses.insert(number, transfer);
+        step.outbox.tickets.unanswered_requests.insert(number, transfer);
         step.outbox.tickets.transfers.insert((self.name.clone(), token), Transfer::Requested(number));
         Some(number)
     }
@@ -47,26 +47,26 @@ impl<W> CachedLock<W> {
     /// Queues a local user that has a ticket. It is answered by an effect of this step or a later one.
     pub(crate) fn claim(&mut self, secret: TicketSecret, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
         // A claim would remove a set from all its queues, but the set's other locks would not find out.
-        if self.assembling.is_some() && !self.is_abandoned_by_set() {
+        if self.assembling_set.is_some() && !self.is_abandoned_by_set() {
             step.effects.extend(self.waiters.pop_front().map(|set| Effect::Dissolve { waiter: set.waiter }));
         }
         let id = self.next_id();
         let want = Want::Claim(Box::new(secret));
         let since_ns = step.now_ns;
         let claimer = LocalWaiter { id, mode: Mode::Exclusive, want, needs_unread_token: false, since_ns, waiter };
-        self.waiters.insert(self.claimers(), claimer);
+        self.waiters.insert(self.claimer_count(), claimer);
         self.settle(step);
         id
     }
 
     /// Number of claimers at the front of the queue.
-    pub(super) fn claimers(&self) -> usize {
+    pub(super) fn claimer_count(&self) -> usize {
         self.waiters.iter().take_while(|waiter| matches!(waiter.want, Want::Claim(_) | Want::Claimed)).count()
     }
 
     /// The index of the first claimer with this secret. It need not be the one that started the claim, because a user
     /// can give up during an outage and try again.
-    fn claimer(&self, secret: TicketSecret) -> Option<usize> {
+    fn claimer_index(&self, secret: TicketSecret) -> Option<usize> {
         self.waiters.iter().position(|waiter| matches!(&waiter.want, Want::Claim(own) if **own == secret))
     }
 
@@ -74,7 +74,7 @@ impl<W> CachedLock<W> {
     pub(super) fn advance_claims(&mut self, step: &mut Step<'_, W>) {
         // The claimer has stopped waiting. If its claim was never sent, the ticket stays valid.
         if let State::Claiming(claim) = self.state
-            && self.claimer(claim.secret).is_none()
+            && self.claimer_index(claim.secret).is_none()
         {
             let is_withdrawn = step.outbox.withdraw(claim.number);
             if is_withdrawn {
@@ -93,7 +93,7 @@ impl<W> CachedLock<W> {
         // cancelled first. If the lock has no request at all, `ask` sends the claim.
         if let Some(LocalWaiter { want: Want::Claim(secret), .. }) = self.waiters.front()
             && self.queued().is_some()
-            && self.assembling.is_none()
+            && self.assembling_set.is_none()
         {
             self.send_claim(**secret, step);
         }
@@ -117,21 +117,21 @@ impl<W> CachedLock<W> {
             step.outbox.queued.remove(acquire, &self.name);
         }
         let number = step.outbox.send(Command::Acquire { name: self.name.clone(), mode: Mode::Exclusive });
-        step.outbox.tickets.uses.insert(number, TicketUse::Claim { secret });
+        step.outbox.tickets.unanswered_requests.insert(number, TicketUse::Claim { secret });
         self.state = State::Claiming(Claim { number, secret, queued });
     }
 
     pub(super) fn on_claim(&mut self, claim: Claim, outcome: Outcome, step: &mut Step<'_, W>) {
         if let Outcome::AlreadyHeld { token, .. } = outcome {
             // The ticket is still valid. Settling claims again.
-            self.confirm(token, step);
+            self.release_unused_grant(token, step);
             return self.resume_waiting(claim, step);
         }
-        let claimer = self.claimer(claim.secret).and_then(|at| self.waiters.remove(at));
+        let claimer = self.claimer_index(claim.secret).and_then(|at| self.waiters.remove(at));
         if let Outcome::Granted { token, others_waiting } = outcome {
             let Some(claimer) = claimer else { return self.release(token, self.wanted_mode(), step) };
             self.waiters.push_front(LocalWaiter { want: Want::Claimed, ..claimer });
-            return self.granted(token, Mode::Exclusive, others_waiting, step);
+            return self.accept_grant(token, Mode::Exclusive, others_waiting, step);
         }
         step.effects.extend(claimer.map(|LocalWaiter { waiter, .. }| match outcome {
             Outcome::LimitReached { limit } => Effect::Refuse { waiter, refusal: AcquireRefusal::Limit(limit) },

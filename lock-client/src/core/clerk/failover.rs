@@ -56,7 +56,7 @@ impl<L: SharedSession> Clerk<L> {
                 let upkeep_ns = self.upkeep.next_ns(&self.pool, connection);
                 [Some(upkeep_ns), connection.late_ns(&self.pool.pace), connection.silence_deadline_ns()]
             }
-            Some(search) if search.left_state == OldConnectionState::Late => {
+            Some(search) if search.old_connection_state == OldConnectionState::Late => {
                 [search.next_ns, None, connection.silence_deadline_ns()]
             }
             Some(search) => [search.next_ns, None, None],
@@ -86,7 +86,8 @@ impl<L: SharedSession> Clerk<L> {
             return self.end_search();
         }
         let mut search = self.take_search(now_ns);
-        search.left_state = if health == Health::Late { OldConnectionState::Late } else { OldConnectionState::Silent };
+        search.old_connection_state =
+            if health == Health::Late { OldConnectionState::Late } else { OldConnectionState::Silent };
         self.search = Some(search);
         if health == Health::Silent {
             self.report_disconnected("the member is not responding");
@@ -146,7 +147,7 @@ impl<L: SharedSession> Clerk<L> {
         self.report_disconnected(departure.reason());
         let is_sudden = self.search.is_none();
         let mut search = self.take_search(now_ns);
-        search.left_state = OldConnectionState::Gone;
+        search.old_connection_state = OldConnectionState::Gone;
         let socket = self.leave_connection().expect("there is a connection");
         match departure {
             // The member may become active again, or report its successor.
@@ -189,8 +190,8 @@ impl<L: SharedSession> Clerk<L> {
     /// Sends the greeting, which attaches as many sessions as fit into one request.
     fn send_greeting(&mut self, socket: SocketId) {
         let proofs = self.sessions.proofs(self.sessions.ids().take(SESSIONS_IN_CALL_MAX));
-        self.offered.retain(|earlier, _| self.pool.spare(*earlier).is_some());
-        self.offered.insert(socket, proofs.iter().map(|proof| proof.session).collect());
+        self.offered_sessions.retain(|earlier, _| self.pool.spare(*earlier).is_some());
+        self.offered_sessions.insert(socket, proofs.iter().map(|proof| proof.session).collect());
         self.effects.push(ClerkEffect::AttachAt(socket, proofs));
     }
 
@@ -201,7 +202,7 @@ impl<L: SharedSession> Clerk<L> {
         socket: SocketId,
         answer: Result<Vec<bool>, Refusal>,
     ) -> Result<(), Departure> {
-        let (Some(offered), Some(_)) = (self.offered.remove(&socket), self.pool.on_answer(socket)) else {
+        let (Some(offered), Some(_)) = (self.offered_sessions.remove(&socket), self.pool.on_answer(socket)) else {
             return Ok(());
         };
         let Some(search) = &mut self.search else { return Ok(()) };

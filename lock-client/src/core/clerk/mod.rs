@@ -59,7 +59,7 @@ pub(crate) struct Clerk<L> {
     /// Present unless the current connection is responsive.
     search: Option<Search>,
     /// The sessions of each unanswered [`ClerkEffect::AttachAt`].
-    offered: BTreeMap<SocketId, Vec<SessionId>>,
+    offered_sessions: BTreeMap<SocketId, Vec<SessionId>>,
     sessions: Schedule<L>,
     connection: Option<Connection>,
     /// The other end of the current or last connection.
@@ -82,7 +82,7 @@ impl<L: SharedSession> Clerk<L> {
             pool,
             upkeep: Upkeep::default(),
             search: None,
-            offered: BTreeMap::new(),
+            offered_sessions: BTreeMap::new(),
             sessions: Schedule::new(now),
             peer,
             is_disconnected: false,
@@ -147,7 +147,7 @@ impl<L: SharedSession> Clerk<L> {
         if event.is_from_server()
             && let Some(connection) = &mut self.connection
         {
-            connection.heard_ns = now.boot_ns;
+            connection.last_received_ns = now.boot_ns;
         }
         if let Err(departure) = self.dispatch(now, event) {
             self.leave_and_search(now.boot_ns, departure);
@@ -316,7 +316,7 @@ impl<L: SharedSession> Clerk<L> {
         if let Some(shortest) = self.sessions.shortest_lease_session() {
             let session = shortest.session();
             connection.silence_timeout = session.silence_timeout() + pace.spread();
-            connection.renewal_due = renewal_due(&session, pace.spread());
+            connection.renewal_due_delay = renewal_due(&session, pace.spread());
         }
         // A probe is useful only if the client can turn to another member when the probe gets no answer.
         let has_others = !spares.is_empty() || addresses.has_other_than(&self.peer);
@@ -364,12 +364,12 @@ impl<L: SharedSession> Clerk<L> {
     fn on_mail(&mut self, Mail { notices, questions }: Mail) {
         // A notice can report that a guard is invalid, so handle the notices first.
         self.on_notices(notices);
-        let in_use = self.answer(&questions);
+        let in_use = self.answer_questions(&questions);
         self.effects.push(ClerkEffect::FetchMail(in_use));
     }
 
     /// The numbers of the questions whose locks are in use (L45).
-    pub(crate) fn answer(&mut self, questions: &[Question]) -> Vec<u64> {
+    pub(crate) fn answer_questions(&mut self, questions: &[Question]) -> Vec<u64> {
         let mut in_use = Vec::new();
         for Question { number, session, name, mode } in questions {
             if self.sessions.get(*session).is_some_and(|entry| entry.locks.table().is_in_use_against(name, *mode)) {

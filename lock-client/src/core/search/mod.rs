@@ -63,18 +63,18 @@ impl From<Refusal> for Rejection {
 #[derive(Debug)]
 pub(crate) struct Search {
     /// The current or last connection, if the client has had one.
-    left: Option<Peer>,
-    pub(crate) left_state: OldConnectionState,
+    old_peer: Option<Peer>,
+    pub(crate) old_connection_state: OldConnectionState,
     /// The *backstop*: the time at which connections older than the search stop postponing dials.
     backstop_ns: u64,
     /// When the shortest lease expires, or 0 if there is no session. Renewals on a late connection can still extend it.
     pub(crate) lease_end_ns: u64,
-    lead: Option<PrimaryHint>,
+    primary_hint: Option<PrimaryHint>,
     /// The addresses dialled in this round.
     dialled: Vec<Endpoint>,
     rounds: u32,
     /// Number of dials that have timed out.
-    silences: usize,
+    timed_out_dials: usize,
     /// When the next round may begin, if the latest dial was the last of this round.
     next_round_ns: u64,
     /// No dial begins before this time.
@@ -112,14 +112,14 @@ impl Search {
         let trusts_spares = !pool.spares.is_empty() && now_ns < backstop_ns;
         let step = trusts_spares.then_some(Step { began_ns: now_ns, socket: None });
         Search {
-            left,
-            left_state: OldConnectionState::Gone,
+            old_peer: left,
+            old_connection_state: OldConnectionState::Gone,
             backstop_ns,
             lease_end_ns: 0,
-            lead: None,
+            primary_hint: None,
             dialled: Vec::new(),
             rounds: 0,
-            silences: 0,
+            timed_out_dials: 0,
             next_round_ns: 0,
             pause_end_ns: 0,
             step,
@@ -179,7 +179,7 @@ impl Search {
     }
 
     pub(crate) fn dial_timeout(&self, pool: &Pool) -> Duration {
-        pool.dial_timeout(self.silences)
+        pool.dial_timeout(self.timed_out_dials)
     }
 
     /// The backstop ends a step, because old spares may have made the search skip a better address for it.
@@ -198,7 +198,7 @@ impl Search {
         }
         // While the current connection is open, a member may be hung, and a load balancer can pick it again.
         let interval = pool.pace.redial_interval();
-        if self.left_state == OldConnectionState::Gone { interval } else { interval / 2 }
+        if self.old_connection_state == OldConnectionState::Gone { interval } else { interval / 2 }
     }
 
     fn end_step_if_over(&mut self, pool: &mut Pool, now_ns: u64) {
@@ -220,7 +220,7 @@ impl Search {
     fn dial_next(&mut self, pool: &mut Pool, now_ns: u64) {
         // A member that has gone away cannot retract its hint, so its lead lasts only as long as a connection follows
         // it.
-        self.lead.take_if(|lead| {
+        self.primary_hint.take_if(|lead| {
             pool.spare(lead.source).is_none() && lead.member.and_then(|id| pool.spare_to(id)).is_none()
         });
         if self.has_route_to_hinted_primary(pool, now_ns) {
@@ -265,7 +265,7 @@ impl Search {
                 }
             }
             PoolEvent::DialFailed { answer, cause, is_timeout } => {
-                self.silences += usize::from(is_timeout);
+                self.timed_out_dials += usize::from(is_timeout);
                 // A member may decline a spare connection, and still accept the sessions.
                 if let Some(dial) = pool.take_dial(socket).filter(|dial| !dial.is_selective) {
                     // A load balancer that rejects a dial may be full of other dials that are waiting for a hung
@@ -307,7 +307,7 @@ impl Search {
             }
         } else {
             // A load balancer may still lead to a replaced host with that id, which would hold every greeting.
-            let is_named = self.lead.as_ref().is_some_and(|lead| lead.member == Some(peer.member));
+            let is_named = self.primary_hint.as_ref().is_some_and(|lead| lead.member == Some(peer.member));
             let needs_verification = is_named && self.may_be_balancer(pool, &peer.endpoint);
             pool.add(socket, peer);
             pool.spare(socket).expect("it was added").progress.opened_ns = Some(now_ns);
@@ -350,19 +350,20 @@ impl Search {
         spare.progress.next_greeting_ns = after(now_ns, pace.retry_pause(spare.progress.rejections));
 
         let Some(lead) = lead else {
-            self.lead.take_if(|lead| lead.source == source);
+            self.primary_hint.take_if(|lead| lead.source == source);
             return;
         };
         let lead = self.complete_hint(pool, lead);
-        let is_known = self.lead.as_ref().is_some_and(|old| old.member == lead.member && old.endpoint == lead.endpoint);
+        let is_known =
+            self.primary_hint.as_ref().is_some_and(|old| old.member == lead.member && old.endpoint == lead.endpoint);
         let was_awaited = self.step.is_some_and(|step| step.socket == Some(source));
         if !is_known || was_awaited {
             self.step = None;
         }
-        self.lead = Some(lead);
+        self.primary_hint = Some(lead);
     }
 
     fn late_peer(&self) -> Option<&Peer> {
-        if self.left_state == OldConnectionState::Late { self.left.as_ref() } else { None }
+        if self.old_connection_state == OldConnectionState::Late { self.old_peer.as_ref() } else { None }
     }
 }

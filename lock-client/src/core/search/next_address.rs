@@ -25,7 +25,7 @@ impl Search {
             None => Some(listed.id) == lead.member,
         });
         let Some(listed) = listed else { return lead };
-        let endpoint = match &self.left {
+        let endpoint = match &self.old_peer {
             // The client may be unable to reach the address that the members use.
             Some(left) if left.member == listed.id && listed.address.is_some() => Some(left.endpoint.clone()),
             _ => listed.address.clone(),
@@ -35,7 +35,7 @@ impl Search {
 
     /// Whether the cluster has reported this address.
     pub(super) fn is_own_address(&self, pool: &Pool, endpoint: &Endpoint) -> bool {
-        let is_named = self.lead.as_ref().is_some_and(|lead| lead.endpoint.as_ref() == Some(endpoint));
+        let is_named = self.primary_hint.as_ref().is_some_and(|lead| lead.endpoint.as_ref() == Some(endpoint));
         is_named || pool.addresses.is_reported(endpoint)
     }
 
@@ -73,7 +73,7 @@ impl Search {
     /// member.
     fn is_worth_waiting_for(&self, spare: &Spare) -> bool {
         let presumed_primaries =
-            [self.lead.as_ref().and_then(|lead| lead.member), self.late_peer().map(|left| left.member)];
+            [self.primary_hint.as_ref().and_then(|lead| lead.member), self.late_peer().map(|left| left.member)];
         if presumed_primaries.contains(&Some(spare.peer.member)) {
             return true;
         }
@@ -84,7 +84,7 @@ impl Search {
 
     /// Whether a dial, or a connection that postpones dials, leads to the member that is said to be the primary.
     pub(super) fn has_route_to_hinted_primary(&self, pool: &Pool, now_ns: u64) -> bool {
-        let Some(lead) = &self.lead else { return false };
+        let Some(lead) = &self.primary_hint else { return false };
         // The current connection needs no backstop, because it goes silent unless its member keeps responding.
         let is_lead = |late: &Peer| Some(late.member) == lead.member || Some(&late.endpoint) == lead.endpoint.as_ref();
         if self.late_peer().is_some_and(is_lead) {
@@ -107,9 +107,9 @@ impl Search {
 
     /// The address to dial, or `None` if none is left in this round.
     pub(super) fn next_address(&self, pool: &Pool, now_ns: u64) -> Option<Endpoint> {
-        let named = self.lead.as_ref().and_then(|lead| lead.endpoint.clone());
-        let known = match &self.left {
-            Some(left) => pool.addresses.after(left),
+        let named = self.primary_hint.as_ref().and_then(|lead| lead.endpoint.clone());
+        let known = match &self.old_peer {
+            Some(left) => pool.addresses.failover_order(left),
             None => pool.addresses.all(),
         };
         let mut candidates = named.into_iter().chain(known);
@@ -123,7 +123,7 @@ impl Search {
             return true;
         }
         // Only a forwarded connection can reach a primary that has no address.
-        let hidden = self.lead.as_ref().filter(|lead| lead.endpoint.is_none()).and_then(|lead| lead.member);
+        let hidden = self.primary_hint.as_ref().filter(|lead| lead.endpoint.is_none()).and_then(|lead| lead.member);
         let may_serve = |peer: &Peer| hidden.is_none_or(|hidden| hidden == peer.member);
 
         let is_current = self.late_peer().is_some_and(|left| left.endpoint == *endpoint && may_serve(left));
@@ -181,8 +181,8 @@ mod tests {
                     can_be_primary: yes == "1",
                 }),
                 ["left", id, word, state] => {
-                    search.left = Some(peer(id, word));
-                    search.left_state =
+                    search.old_peer = Some(peer(id, word));
+                    search.old_connection_state =
                         if state == "late" { OldConnectionState::Late } else { OldConnectionState::Gone };
                 }
                 ["unleased"] => search.lease_end_ns = 0,
@@ -203,7 +203,7 @@ mod tests {
                 }
                 ["lead", id, word] => {
                     let lead = PrimaryHint { member: id.parse().ok(), endpoint: address(word), source: socket };
-                    search.lead = Some(search.complete_hint(&pool, lead));
+                    search.primary_hint = Some(search.complete_hint(&pool, lead));
                 }
                 ["dials", ref expected @ ..] => {
                     while !search.has_route_to_hinted_primary(&pool, NOW_NS)

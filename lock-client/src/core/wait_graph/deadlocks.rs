@@ -67,13 +67,13 @@ fn fits(party: &Party, used: u64) -> bool {
 struct Reduction<'a> {
     graph: &'a WaitGraph,
     /// For each queue, the number of waiters that it has served.
-    served: Vec<usize>,
+    served_counts: Vec<usize>,
     /// For each queue, the units that are in use.
-    used: Vec<u64>,
+    used_units: Vec<u64>,
     /// For each session and request that is still waiting, the number of its places that have not been served.
-    waiting: BTreeMap<Node, usize>,
+    unserved_places: BTreeMap<Node, usize>,
     /// The queues that each of them is blocking, with the number of units.
-    taken: BTreeMap<Node, Vec<(usize, u64)>>,
+    taken_units: BTreeMap<Node, Vec<(usize, u64)>>,
 }
 
 impl<'a> Reduction<'a> {
@@ -83,8 +83,13 @@ impl<'a> Reduction<'a> {
         let requests = graph.by_request.iter().map(|(&number, places)| (Node::Request(number), places.len()));
         let count = graph.queues.len();
         let waiting = sessions.chain(requests).collect();
-        let mut reduced =
-            Reduction { graph, served: vec![0; count], used: vec![0; count], waiting, taken: BTreeMap::new() };
+        let mut reduced = Reduction {
+            graph,
+            served_counts: vec![0; count],
+            used_units: vec![0; count],
+            unserved_places: waiting,
+            taken_units: BTreeMap::new(),
+        };
         for (at, queue) in graph.queues.iter().enumerate() {
             // A forced grant and the grant of a dead session do not depend on the holder's waits.
             for holder in queue.holders.iter().filter(|holder| is_active(holder)) {
@@ -101,10 +106,10 @@ impl<'a> Reduction<'a> {
         // The queues to examine. A queue is added to this list again when it gets more room.
         let mut open: Vec<usize> = (0..graph.queues.len()).collect();
         while let Some(at) = open.pop() {
-            while let Some(waiter) = graph.queues[at].waiters.get(self.served[at])
-                && fits(waiter, self.used[at])
+            while let Some(waiter) = graph.queues[at].waiters.get(self.served_counts[at])
+                && fits(waiter, self.used_units[at])
             {
-                self.served[at] += 1;
+                self.served_counts[at] += 1;
                 // A single waiter frees its units immediately. A lock set keeps them until all its queues have served
                 // it.
                 self.count_units_used(Node::Request(waiter.number), at, waiter);
@@ -119,20 +124,20 @@ impl<'a> Reduction<'a> {
 
     /// Counts the party's units as used in queue `at`, for as long as the node is waiting for anything.
     fn count_units_used(&mut self, node: Node, at: usize, party: &Party) {
-        if self.waiting.contains_key(&node) {
-            self.used[at] += units(party);
-            self.taken.entry(node).or_default().push((at, units(party)));
+        if self.unserved_places.contains_key(&node) {
+            self.used_units[at] += units(party);
+            self.taken_units.entry(node).or_default().push((at, units(party)));
         }
     }
 
     /// Counts a served place. After the last one, the node stops blocking its queues.
     fn serve(&mut self, node: Node, open: &mut Vec<usize>) {
-        let Some(places) = self.waiting.get_mut(&node) else { return };
+        let Some(places) = self.unserved_places.get_mut(&node) else { return };
         *places -= 1;
         if *places == 0 {
-            self.waiting.remove(&node);
-            for (at, units) in self.taken.remove(&node).unwrap_or_default() {
-                self.used[at] -= units;
+            self.unserved_places.remove(&node);
+            for (at, units) in self.taken_units.remove(&node).unwrap_or_default() {
+                self.used_units[at] -= units;
                 open.push(at);
             }
         }
@@ -146,7 +151,7 @@ impl<'a> Reduction<'a> {
             Node::Request(number) => &graph.by_request[&number],
             Node::Queue(at) => return self.blockers(at),
         };
-        let unserved = places.iter().filter(|(at, position)| *position >= self.served[*at]);
+        let unserved = places.iter().filter(|(at, position)| *position >= self.served_counts[*at]);
         unserved.map(|&place| (Node::Queue(place.0), graph.waiter(place))).collect()
     }
 
@@ -155,8 +160,8 @@ impl<'a> Reduction<'a> {
         let queue = &self.graph.queues[at];
         let holders = queue.holders.iter().filter(|holder| is_active(holder));
         let holders = holders.map(|holder| (Node::Session(holder.session), holder));
-        let sets = queue.waiters[..self.served[at]].iter().map(|ahead| (Node::Request(ahead.number), ahead));
-        holders.chain(sets).filter(|(node, _)| self.waiting.contains_key(node)).collect()
+        let sets = queue.waiters[..self.served_counts[at]].iter().map(|ahead| (Node::Request(ahead.number), ahead));
+        holders.chain(sets).filter(|(node, _)| self.unserved_places.contains_key(node)).collect()
     }
 }
 
@@ -185,7 +190,7 @@ impl WaitGraph {
         // The depth of each node on the path, or `None` if the search is done with it.
         let mut seen: BTreeMap<Node, Option<usize>> = BTreeMap::new();
         let mut found = Vec::new();
-        for &start in reduced.waiting.keys() {
+        for &start in reduced.unserved_places.keys() {
             if seen.contains_key(&start) {
                 continue;
             }

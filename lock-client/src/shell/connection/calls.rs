@@ -40,9 +40,9 @@ pub(crate) struct Calls {
     /// lock.
     is_disconnected: AtomicBool,
     /// Permits for queries, at most [`QUERIES_MAX`].
-    pub(crate) questions: Semaphore,
+    pub(crate) query_permits: Semaphore,
     /// The number for the next value that the application publishes.
-    pub(crate) next_value: AtomicU64,
+    pub(crate) next_value_number: AtomicU64,
 }
 
 impl Calls {
@@ -51,8 +51,8 @@ impl Calls {
             cluster_id: Mutex::new(0),
             server: watch::Sender::new(None),
             is_disconnected: AtomicBool::new(false),
-            questions: Semaphore::new(QUERIES_MAX),
-            next_value: AtomicU64::new(1),
+            query_permits: Semaphore::new(QUERIES_MAX),
+            next_value_number: AtomicU64::new(1),
         }
     }
 
@@ -67,7 +67,7 @@ impl Calls {
 
     /// Tries each successive primary until one answers or rejects the call permanently. `last` receives the reason for
     /// every other failure. See `Shared::call`.
-    pub(crate) async fn repeat<R, Fut: Answer<R>>(
+    pub(crate) async fn retry_until_answered<R, Fut: Answer<R>>(
         &self,
         kind: CallKind,
         ask: impl Fn(Service) -> Fut,
@@ -79,8 +79,8 @@ impl Calls {
             let current = server.wait_for(Option::is_some).await.map(|current| current.clone());
             let Ok(Some(current)) = current else { return Err(QueryError::Closed) };
             let permit = match kind {
-                CallKind::Query => self.questions.acquire().await,
-                CallKind::Fetch => current.fetches.acquire().await,
+                CallKind::Query => self.query_permits.acquire().await,
+                CallKind::Fetch => current.fetch_permits.acquire().await,
             };
             let answer = ask(current.service).await;
             drop(permit);
@@ -101,15 +101,17 @@ impl Calls {
     pub(crate) async fn is_in_use(&self, session: SessionId, locks: LockSet) -> bool {
         let server = self.server.borrow().clone();
         let Some(Server { service, .. }) = server else { return false };
-        let _permit = self.questions.acquire().await;
+        let _permit = self.query_permits.acquire().await;
         matches!(service.is_in_use(context(), session, locks).await, Ok(Ok(true)))
     }
 
     /// Whether another call of this kind would have to wait its turn.
     pub(crate) fn is_full(&self, kind: CallKind) -> bool {
         match kind {
-            CallKind::Query => self.questions.available_permits() == 0,
-            CallKind::Fetch => self.server.borrow().as_ref().is_some_and(|it| it.fetches.available_permits() == 0),
+            CallKind::Query => self.query_permits.available_permits() == 0,
+            CallKind::Fetch => {
+                self.server.borrow().as_ref().is_some_and(|it| it.fetch_permits.available_permits() == 0)
+            }
         }
     }
 
@@ -118,7 +120,7 @@ impl Calls {
     }
 
     /// Waits until [`Calls::is_disconnected`] is true.
-    pub(crate) async fn disconnected(&self) {
+    pub(crate) async fn until_disconnected(&self) {
         // The channel cannot close first, because `self` holds its sender.
         drop(self.server.subscribe().wait_for(|_| self.is_disconnected()).await);
     }

@@ -31,7 +31,7 @@ struct KnownState {
     /// The boot time at which the last lease in this cluster expires, in ns.
     lease_end_ns: AtomicU64,
     /// The highest token or session id seen so far, including in earlier clusters. Both come from the same counter.
-    greatest: AtomicU64,
+    highest_token_or_id: AtomicU64,
     /// The last view that a primary has reported.
     view: Mutex<Option<ViewSummary>>,
     /// See [`ClusterIdentity::last_refusal`].
@@ -58,12 +58,12 @@ impl ClusterIdentity {
     }
 
     pub(crate) fn highest_token_or_id(&self) -> u64 {
-        self.0.greatest.load(Ordering::SeqCst)
+        self.0.highest_token_or_id.load(Ordering::SeqCst)
     }
 
     /// Records that the client has received this token or session id.
     pub(crate) fn on_token_or_id(&self, number: u64) {
-        self.0.greatest.fetch_max(number, Ordering::SeqCst);
+        self.0.highest_token_or_id.fetch_max(number, Ordering::SeqCst);
     }
 
     fn id(&self) -> Option<Fingerprint> {
@@ -105,14 +105,20 @@ pub(crate) struct Cluster {
     pub(crate) tls: Option<Tls>,
     pub(crate) identity: ClusterIdentity,
     /// Describes a move to another cluster, until it is reported.
-    moved: Mutex<Option<String>>,
+    unreported_move: Mutex<Option<String>>,
     /// The members whose TLS failure has been logged. Each stays here until a dial to it succeeds.
-    warned_of: Mutex<Vec<Endpoint>>,
+    logged_tls_failures: Mutex<Vec<Endpoint>>,
 }
 
 impl Cluster {
     pub(crate) fn new(endpoints: Vec<Endpoint>, tls: Option<Tls>, identity: ClusterIdentity) -> Arc<Self> {
-        Arc::new(Cluster { endpoints, tls, identity, moved: Mutex::new(None), warned_of: Mutex::default() })
+        Arc::new(Cluster {
+            endpoints,
+            tls,
+            identity,
+            unreported_move: Mutex::new(None),
+            logged_tls_failures: Mutex::default(),
+        })
     }
 
     /// The same cluster, for a forked child.
@@ -186,13 +192,13 @@ impl Cluster {
         self.identity.set_view(None);
         let moved = format!("the client has switched to cluster {cluster:032x}, which replaced its previous cluster");
         tracing::warn!(%endpoint, "{moved}");
-        *unpoisoned(self.moved.lock()) = Some(moved);
+        *unpoisoned(self.unreported_move.lock()) = Some(moved);
     }
 
     /// Checks the result of a dial to a member other than the primary, whose failure would otherwise go unnoticed until
     /// the next failover.
     pub(super) fn warn_on_tls_error(&self, endpoint: &Endpoint, error: Option<&DialError>) {
-        let mut warned_of = unpoisoned(self.warned_of.lock());
+        let mut warned_of = unpoisoned(self.logged_tls_failures.lock());
         match error {
             None => warned_of.retain(|failed| failed != endpoint),
             Some(error @ DialError::Tls(_)) if !warned_of.contains(endpoint) => {
@@ -260,7 +266,7 @@ impl Cluster {
 
     /// Describes the last move to another cluster. A second call returns `None`.
     pub(crate) fn take_move(&self) -> Option<String> {
-        unpoisoned(self.moved.lock()).take()
+        unpoisoned(self.unreported_move.lock()).take()
     }
 
     /// Asks all known addresses whether another cluster has replaced `own`.

@@ -70,7 +70,7 @@ impl Connected {
 
     fn with_reader(peer: Peer, cluster: u128, line: Line) -> Self {
         let fetches = Arc::new(Semaphore::new(FETCHES_MAX));
-        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), fetches };
+        let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), fetch_permits: fetches };
         let read = line.clone();
         // Without submissions, the only possible event is the connection closing.
         let reader = AbortOnDrop::spawn(poll_fn(move |context| read.poll_event(context).map(drop)));
@@ -95,7 +95,7 @@ pub(crate) struct Server {
     pub(crate) endpoint: Endpoint,
     pub(crate) service: Service,
     /// Permits for the calls that wait on this server for changes.
-    pub(crate) fetches: Arc<Semaphore>,
+    pub(crate) fetch_permits: Arc<Semaphore>,
 }
 
 pub(crate) fn context() -> Context {
@@ -105,7 +105,7 @@ pub(crate) fn context() -> Context {
 }
 
 /// Describes why a call failed.
-pub(crate) fn broke(error: RpcError) -> String {
+pub(crate) fn describe_rpc_error(error: RpcError) -> String {
     match error {
         RpcError::Server(error) => error.detail,
         RpcError::DeadlineExceeded => "the request timed out".to_owned(),

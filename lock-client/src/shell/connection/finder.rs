@@ -37,7 +37,7 @@ pub(crate) struct Finder<T> {
     /// How long the search had been running when its first welcome arrived.
     first_welcome: Option<Duration>,
     /// What to report for a server that has not answered the greeting.
-    unanswered: &'static str,
+    no_answer_message: &'static str,
     /// Receives each server's latest answer, for a caller that stops waiting before the search ends.
     pub(crate) answers: Option<watch::Sender<String>>,
 }
@@ -60,7 +60,7 @@ impl<T: 'static> Finder<T> {
             started,
             limit,
             first_welcome: None,
-            unanswered,
+            no_answer_message: unanswered,
             answers: None,
         })
     }
@@ -152,7 +152,7 @@ impl<T: 'static> Finder<T> {
     fn timeout_error(&self) -> ConnectError {
         let no_welcome = DialError::Timeout(self.search.dial_timeout(&self.pool)).to_string();
         let dials = self.pool.dials.iter().map(|dial| (&dial.endpoint, no_welcome.as_str()));
-        let calls = self.pool.spares.iter().map(|spare| (&spare.peer.endpoint, self.unanswered));
+        let calls = self.pool.spares.iter().map(|spare| (&spare.peer.endpoint, self.no_answer_message));
         let mut tried = self.failures.latest().to_vec();
         for (endpoint, answer) in calls.chain(dials) {
             // A server's previous answer is more informative.

@@ -98,7 +98,7 @@ struct OpenLine {
     transport: wire::Transport<Response<AnyResponse>, ClientMessage<AnyRequest>>,
     reader: Waker,
     /// Submissions belong to no trace, because they carry requests from many users.
-    untraced: CallContext,
+    untraced_context: CallContext,
     next_id: u64,
     calls: BTreeMap<u64, Caller>,
     /// The releases in the write buffer (C2).
@@ -121,7 +121,7 @@ impl Line {
         let open = OpenLine {
             transport,
             reader,
-            untraced,
+            untraced_context: untraced,
             next_id: FIRST_ID,
             calls: BTreeMap::new(),
             unwritten: Vec::new(),
@@ -162,14 +162,14 @@ impl Line {
             let releases =
                 requests.filter(|it| matches!(it.command, Command::Release { .. } | Command::ReleasePermit { .. }));
             open.unwritten.extend(releases.map(|release| (session, release.number)));
-            open.untraced.deadline = Instant::now() + CALL_DEADLINE;
+            open.untraced_context.deadline = Instant::now() + CALL_DEADLINE;
             let request = if tickets.is_empty() {
                 Extended::Base(LockServiceRequest::Submit { submission })
             } else {
                 Extended::Auxiliary(AuxiliaryCall::Submit(submission, tickets))
             };
             // This fails only if a frame is too large, and the outbox limits the size of each batch.
-            drop(open.start(open.untraced, request, Caller::Clerk(session, batch)));
+            drop(open.start(open.untraced_context, request, Caller::Clerk(session, batch)));
         });
     }
 
@@ -323,7 +323,7 @@ mod tests {
     use std::future::poll_fn;
 
     use lock_protocol::{FencingToken, LockName};
-    use test_cluster::wait::soon;
+    use test_cluster::wait::with_deadline;
     use tokio::net::{TcpStream, UnixStream};
 
     use super::*;
@@ -361,7 +361,7 @@ mod tests {
         let attach = async { tokio::join!(service.attach(CallContext::current(), Vec::new()), answer_all).0 };
         tokio::select! {
             event = poll_fn(|context| kept.poll_event(context)) => panic!("{event:?}"),
-            answer = soon("the answer", attach) => assert_eq!(answer.expect("an answer"), Ok(Vec::new())),
+            answer = with_deadline("the answer", attach) => assert_eq!(answer.expect("an answer"), Ok(Vec::new())),
         }
     }
 
@@ -393,7 +393,7 @@ mod tests {
         let next_event = |line: Line| tokio::spawn(poll_fn(move |context| line.poll_event(context)));
         // The runtime learns that the socket has room.
         release(1);
-        soon("the first write", next_event(line.clone())).await.expect("no panic");
+        with_deadline("the first write", next_event(line.clone())).await.expect("no panic");
         let mut reported = 1;
         while let Some(ClerkEvent::Written(releases)) = line.write() {
             reported += releases.len();
@@ -408,13 +408,13 @@ mod tests {
         tokio::spawn(async move { tokio::io::copy(&mut from_line, &mut to_server).await });
         let mut received = wire::messages::<ClientMessage<LockServiceRequest>>(server);
         for request in &sent {
-            let Some(Ok(ClientMessage::Request(call))) = soon("a frame", received.next()).await else {
+            let Some(Ok(ClientMessage::Request(call))) = with_deadline("a frame", received.next()).await else {
                 panic!("no call")
             };
             let LockServiceRequest::Submit { submission } = call.message else { panic!("no submission") };
             assert_eq!(submission.requests, std::slice::from_ref(request));
         }
-        let Ok(ClerkEvent::Written(releases)) = soon("the report", reader).await else { panic!("no report") };
+        let Ok(ClerkEvent::Written(releases)) = with_deadline("the report", reader).await else { panic!("no report") };
         assert!(releases.iter().map(|(_, number)| number).eq(sent[reported..].iter().map(|request| &request.number)));
     }
 }

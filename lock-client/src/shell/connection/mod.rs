@@ -25,7 +25,7 @@ use crate::core::clerk::{ClerkEffect, ClerkEvent};
 use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Connected, broke, context};
+use crate::shell::connection::dial::{Connected, context, describe_rpc_error};
 use crate::shell::connection::line::{Line, Service};
 use crate::shell::connection::pool::{SocketEvent, Sockets};
 
@@ -36,7 +36,7 @@ pub(crate) struct Connection {
     /// The id of the cluster that opened the sessions.
     cluster_id: u128,
     /// The last server at which the search failed, and how.
-    departure: String,
+    last_failure: String,
     application_calls: Arc<Calls>,
     server: Option<Connected>,
     calls: FuturesUnordered<BoxFuture<'static, ClerkEvent>>,
@@ -55,7 +55,7 @@ impl Connection {
             spares: Sockets::new(Arc::clone(&cluster)),
             cluster,
             cluster_id: connected.cluster,
-            departure: String::new(),
+            last_failure: String::new(),
             application_calls,
             server: None,
             calls: FuturesUnordered::new(),
@@ -66,7 +66,7 @@ impl Connection {
     }
 
     /// Waits for the next event. The caller may drop this future and wait again.
-    pub(crate) async fn event(&mut self) -> ClerkEvent {
+    pub(crate) async fn next_event(&mut self) -> ClerkEvent {
         let line = poll_fn(|context| self.server.as_ref().map_or(Poll::Pending, |it| it.line.poll_event(context)));
         // Outside a search, no other report would show that a dial has failed.
         let warns = !self.application_calls.is_disconnected();
@@ -103,7 +103,7 @@ impl Connection {
         let endpoint = &self.endpoint;
         match (self.cluster.take_move(), self.application_calls.is_disconnected()) {
             (Some(moved), _) => format!("{endpoint}: {moved}"),
-            (None, true) => self.departure.clone(),
+            (None, true) => self.last_failure.clone(),
             (None, false) => format!("the primary is {endpoint}"),
         }
     }
@@ -118,13 +118,13 @@ impl Connection {
         match effect {
             ClerkEffect::Searching(tried) => {
                 tracing::debug!(endpoint = %tried.endpoint, answer = %tried.answer, "looking for the primary");
-                self.departure = tried.to_string();
+                self.last_failure = tried.to_string();
                 self.application_calls.set_server(None);
             }
             ClerkEffect::Leave(socket) => self.demote_to_spare(socket),
             ClerkEffect::Pool(effect) => {
                 if let PoolEffect::Report(tried) = &effect {
-                    self.departure = tried.to_string();
+                    self.last_failure = tried.to_string();
                 }
                 self.spares.carry_out(effect);
             }
@@ -197,7 +197,7 @@ impl Connection {
 
     fn attach_at(&mut self, socket: SocketId, proofs: Vec<SessionProof>) {
         self.spares.greet(socket, async move |service| {
-            let answer = service.attach(context(), proofs).await.map_err(broke)?;
+            let answer = service.attach(context(), proofs).await.map_err(describe_rpc_error)?;
             Ok(ClerkEvent::AttachedAt { socket, answer })
         });
     }
@@ -211,7 +211,7 @@ impl Connection {
         Fut: Future<Output = Result<ClerkEvent, RpcError>> + Send + 'static,
     {
         if let Some(Connected { server, .. }) = &self.server {
-            let ended = |error| ClerkEvent::Disconnected(broke(error));
+            let ended = |error| ClerkEvent::Disconnected(describe_rpc_error(error));
             self.calls.push(call(server.service.clone()).unwrap_or_else(ended).boxed());
         }
     }

@@ -12,7 +12,7 @@ use crate::core::addresses::Peer;
 use crate::core::pool::{PoolEffect, PoolEvent, SocketId};
 use crate::shell::connection::cluster::{Cluster, EarlyOpen};
 use crate::shell::connection::descriptors;
-use crate::shell::connection::dial::{Connected, broke, context};
+use crate::shell::connection::dial::{Connected, context, describe_rpc_error};
 use crate::shell::connection::line::Service;
 
 /// The dials and the spare connections. `T` is the answer to a greeting. Dropping this closes them all.
@@ -62,7 +62,7 @@ impl<T: 'static> Sockets<T> {
                 self.open.remove(&socket);
             }
             PoolEffect::AskStatus(socket) => self.call(socket, async |service| {
-                let status = service.status(context()).await.map_err(broke)?;
+                let status = service.status(context()).await.map_err(describe_rpc_error)?;
                 let primary = if status.serving { status.view.map(|view| view.primary) } else { None };
                 Ok(SocketEvent::Event(PoolEvent::Status { primary }))
             }),

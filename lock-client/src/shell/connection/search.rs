@@ -19,7 +19,7 @@ use crate::core::session::Session;
 use crate::error::ConnectError;
 use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::{Cluster, EarlyOpen};
-use crate::shell::connection::dial::{Connected, Server, broke, context};
+use crate::shell::connection::dial::{Connected, Server, context, describe_rpc_error};
 use crate::shell::connection::finder::Finder;
 use crate::shell::connection::line::Service;
 use crate::shell::sync::unpoisoned;
@@ -88,7 +88,7 @@ impl Search {
                 let server = primary.wait_for(Option::is_some).await.ok().and_then(|server| server.clone());
                 let Server { endpoint, service, .. } = server.expect("`calls` keeps the channel open");
                 last.get_or_insert_with(|| Tried::new(endpoint.clone(), UNANSWERED.to_owned()));
-                let permit = calls.questions.acquire().await;
+                let permit = calls.query_permits.acquire().await;
                 let step = self.open(service).await.map(|answered| self.on_answer(answered));
                 let answer = match step {
                     Ok(OpenStep::Opened(session, nonce)) => return Ok((session, nonce)),
@@ -124,7 +124,7 @@ impl Search {
                 (request.open.nonce, async move { service.open_with(context(), request).await }.boxed())
             }
         };
-        async move { Ok((nonce, answer.await.map_err(broke)?)) }
+        async move { Ok((nonce, answer.await.map_err(describe_rpc_error)?)) }
     }
 
     fn on_answer(&self, (nonce, answer): OpenAnswer) -> OpenStep {

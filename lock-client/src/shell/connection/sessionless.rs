@@ -17,7 +17,7 @@ use crate::core::session::nanoseconds;
 use crate::error::{ConnectError, QueryError};
 use crate::shell::connection::calls::{CallKind, Calls};
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{AbortOnDrop, Connected, broke, context};
+use crate::shell::connection::dial::{AbortOnDrop, Connected, context, describe_rpc_error};
 use crate::shell::connection::finder::Finder;
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::platform::boot_ns;
@@ -46,7 +46,7 @@ struct Prober {
     calls: Calls,
     /// `None` once the access rules have denied it. Further denials would only fill the member's log.
     query: Mutex<Option<Query>>,
-    last: watch::Sender<AnsweredProbe>,
+    last_probe: watch::Sender<AnsweredProbe>,
 }
 
 /// An active primary's view, or any other server's rejection.
@@ -56,15 +56,15 @@ type ProbeResult = Result<Option<ViewSummary>, Refusal>;
 #[derive(Clone, Copy, Debug)]
 struct AnsweredProbe {
     at: Instant,
-    took: Duration,
+    round_trip: Duration,
 }
 
 impl Sessionless {
     /// Searches for the primary for at most `limit`.
     pub(crate) async fn connect(cluster: Arc<Cluster>, limit: Duration) -> Result<Self, ConnectError> {
         let query = Mutex::new(Some(DEFAULT_PROBE_QUERY));
-        let last = watch::Sender::new(AnsweredProbe { at: Instant::now(), took: Duration::ZERO });
-        let prober = Arc::new(Prober { cluster, calls: Calls::new(), query, last });
+        let last = watch::Sender::new(AnsweredProbe { at: Instant::now(), round_trip: Duration::ZERO });
+        let prober = Arc::new(Prober { cluster, calls: Calls::new(), query, last_probe: last });
         let primary = prober.search(None, limit).await?;
         Ok(Sessionless { _task: AbortOnDrop::spawn(Arc::clone(&prober).follow(primary)), prober })
     }
@@ -82,7 +82,7 @@ impl Sessionless {
     ) -> Result<R, QueryError> {
         let last = Mutex::new(None);
         let waited = limit + self.prober.timeout();
-        let answer = timeout(waited, Box::pin(self.calls().repeat(kind, ask, sleep, &last))).await;
+        let answer = timeout(waited, Box::pin(self.calls().retry_until_answered(kind, ask, sleep, &last))).await;
         answer.unwrap_or_else(|_| Err(QueryError::NoPrimary { waited, last: last.lock().take() }))
     }
 
@@ -96,7 +96,7 @@ impl Sessionless {
 
     /// Waits until no probe has been answered for [`SILENCE_TIMEOUT`].
     pub(crate) async fn until_silent(&self) {
-        let mut last = self.prober.last.subscribe();
+        let mut last = self.prober.last_probe.subscribe();
         loop {
             let deadline = last.borrow_and_update().at + SILENCE_TIMEOUT;
             if timeout_at(deadline.into(), last.changed()).await.is_err() {
@@ -108,13 +108,13 @@ impl Sessionless {
     /// Waits for the end of a silence.
     pub(crate) async fn until_served(&self) {
         // The channel cannot close, because `self` holds its sender.
-        drop(self.prober.last.subscribe().wait_for(|last| last.at.elapsed() < SILENCE_TIMEOUT).await);
+        drop(self.prober.last_probe.subscribe().wait_for(|last| last.at.elapsed() < SILENCE_TIMEOUT).await);
     }
 }
 
 impl Prober {
     fn timeout(&self) -> Duration {
-        PROBE_TIMEOUT + 2 * self.last.borrow().took
+        PROBE_TIMEOUT + 2 * self.last_probe.borrow().round_trip
     }
 
     /// Hands each successive primary to the calls, until its connection closes or a probe fails.
@@ -156,7 +156,7 @@ impl Prober {
         let probe = |service: Service| {
             let prober = Arc::clone(self);
             let began = Instant::now();
-            async move { Ok((began, prober.send_probe(&service).await.map_err(broke)?)) }
+            async move { Ok((began, prober.send_probe(&service).await.map_err(describe_rpc_error)?)) }
         };
         loop {
             let (socket, (began, answer)) = finder.next_answer(probe).await?;
@@ -172,7 +172,7 @@ impl Prober {
         let began = Instant::now();
         let result = match timeout(self.timeout(), self.send_probe(&server.service)).await {
             Ok(Ok(answer)) => self.on_answer(*cluster, began, answer).map_err(|rejection| rejection.answer),
-            Ok(Err(error)) => Err(broke(error)),
+            Ok(Err(error)) => Err(describe_rpc_error(error)),
             Err(_) => Err(UNANSWERED.to_owned()),
         };
         let Err(answer) = result else { return true };
@@ -192,7 +192,7 @@ impl Prober {
         if let Some(view) = &view {
             self.cluster.on_view(view);
         }
-        self.last.send_replace(AnsweredProbe { at: Instant::now(), took: began.elapsed() });
+        self.last_probe.send_replace(AnsweredProbe { at: Instant::now(), round_trip: began.elapsed() });
         Ok(())
     }
 

@@ -96,16 +96,16 @@ impl Recoverer {
         let work = move || {
             let ended = run(&hook, dead, stopped);
             if let (Some(this), Some(shared), Some(ended)) = (this.upgrade(), shared.upgrade(), ended) {
-                this.ended(&mut this.core.lock(), session, token, &ended);
+                this.on_hook_ended(&mut this.core.lock(), session, token, &ended);
                 shared.wake_clerk();
             }
         };
         if let Err(error) = std::thread::Builder::new().name("plumeria-recovery".to_owned()).spawn(work) {
-            self.ended(core, session, token, &Err(RecoveryError::new(error)));
+            self.on_hook_ended(core, session, token, &Err(RecoveryError::new(error)));
         }
     }
 
-    fn ended(
+    fn on_hook_ended(
         &self,
         core: &mut Recoveries,
         session: SessionId,

@@ -88,19 +88,19 @@ pub(crate) struct Releaser {
     hooks: Arc<RwLock<Hooks>>,
     jobs: mpsc::UnboundedSender<Job>,
     /// The work, until the first hook starts the thread.
-    unstarted: Mutex<Option<Work>>,
+    unstarted_work: Mutex<Option<Work>>,
 }
 
 impl Releaser {
     /// Creates a releaser that has no thread until [`Releaser::start`] is called.
     pub(crate) fn on_demand(flush_limit: Duration) -> Self {
         let (releaser, work) = Releaser::new(flush_limit);
-        Releaser { unstarted: Mutex::new(Some(work)), ..releaser }
+        Releaser { unstarted_work: Mutex::new(Some(work)), ..releaser }
     }
 
     /// Starts the thread if it is not already running. Call this before you set a hook.
     pub(crate) fn start(&self, shared: &Shared, runtime: fn() -> io::Result<Background>) {
-        let Some(work) = unpoisoned(self.unstarted.lock()).take() else { return };
+        let Some(work) = unpoisoned(self.unstarted_work.lock()).take() else { return };
         // A failed start drops its closure, so the work must outlive the closure.
         let work = Arc::new(Mutex::new(Some(work)));
         let run = |work: Arc<Mutex<Option<Work>>>| async move {
@@ -121,7 +121,10 @@ impl Releaser {
     pub(crate) fn new(flush_limit: Duration) -> (Self, Work) {
         let (jobs, queue) = mpsc::unbounded_channel();
         let hooks = Arc::new(RwLock::new(Hooks::default()));
-        (Releaser { hooks: Arc::clone(&hooks), jobs, unstarted: Mutex::new(None) }, Work { hooks, queue, flush_limit })
+        (
+            Releaser { hooks: Arc::clone(&hooks), jobs, unstarted_work: Mutex::new(None) },
+            Work { hooks, queue, flush_limit },
+        )
     }
 
     pub(crate) fn on_revoke(&self, locks: &LockContext, hook: RevokeHook) {
@@ -141,7 +144,7 @@ impl Releaser {
     }
 
     pub(crate) fn tell(&self, event: SessionEvent) {
-        if unpoisoned(self.unstarted.lock()).is_none() {
+        if unpoisoned(self.unstarted_work.lock()).is_none() {
             // The send fails only after the releaser thread has exited, and then there is no hook to call.
             drop(self.jobs.send(Job::Tell(event)));
         }
@@ -149,7 +152,7 @@ impl Releaser {
 
     /// Removes the hooks once the session has ended.
     pub(crate) fn end(&self) {
-        let unstarted = unpoisoned(self.unstarted.lock()).take();
+        let unstarted = unpoisoned(self.unstarted_work.lock()).take();
         match unstarted {
             Some(work) => work.remove_hooks(),
             None => drop(self.jobs.send(Job::End)),
@@ -229,7 +232,7 @@ async fn retry_until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Sem
         // Waiting for the permit can take a long time, so the lease is checked afterwards.
         let permit = permits.acquire().await;
         let changed = lease.changed.notified();
-        if lease.left().is_zero() {
+        if lease.time_left().is_zero() {
             drop(permit);
             drop(tokio::time::timeout(CLOCK_POLL_INTERVAL, changed).await);
             continue;

@@ -29,14 +29,14 @@ const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const NO_RESPONSE: &str = "the primary did not respond in time";
 
 /// Removes a lock from the table if an acquire ends without getting it (C7).
-pub(crate) struct Wanted<'a> {
+pub(crate) struct TableEntryGuard<'a> {
     locks: &'a Locks,
     local: Option<Arc<LocalLock>>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> TableEntryGuard<'a> {
     pub(crate) fn new(locks: &'a Locks, local: Arc<LocalLock>) -> Self {
-        Wanted { locks, local: Some(local) }
+        TableEntryGuard { locks, local: Some(local) }
     }
 
     pub(crate) fn local(&self) -> &Arc<LocalLock> {
@@ -44,7 +44,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-impl Drop for Wanted<'_> {
+impl Drop for TableEntryGuard<'_> {
     fn drop(&mut self) {
         // The table holds one reference. A guard or another user would hold a third.
         if let Some(local) = self.local.take_if(|local| Arc::strong_count(local) == 2 && !local.is_inherited()) {
@@ -67,7 +67,7 @@ impl Acquire<'_> {
     pub(crate) async fn unlimited(self) -> Result<LockGuard, AcquireError> {
         match self.cached() {
             Some(guard) => Ok(guard),
-            None => self.locks.shared.confine(AcquireError::SessionLost, self.wait_in_order()).await,
+            None => self.locks.shared.run_unless_forked(AcquireError::SessionLost, self.wait_in_order()).await,
         }
     }
 
@@ -99,7 +99,7 @@ impl Acquire<'_> {
         let (reply, waiting) = Waiting::prepare(local, cache_mode);
         // The stage is read while the mutex is held; see `closing.rs`.
         let waiter = local.step(|cache, step| {
-            locks.shared.ending().map_or(Ok(()), Err)?;
+            locks.shared.ending_error().map_or(Ok(()), Err)?;
             cache.on_user(cache_mode);
             Ok(cache.wait(mode, reply, step))
         });
@@ -128,7 +128,7 @@ pub(crate) async fn with_timeout<T>(
         };
         timed(shared, timeout, acquire, reason).await?
     };
-    shared.confine(AcquireError::SessionLost, limited).await
+    shared.run_unless_forked(AcquireError::SessionLost, limited).await
 }
 
 /// Runs an acquire for at most `timeout`, or until its first answer. `reason` explains why it is still waiting.
@@ -160,13 +160,13 @@ pub(super) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
         return false;
     }
     let is_live = shared.lease.live_term().is_some();
-    locals
-        .iter()
-        .any(|(local, mode)| local.look(|cache| (is_live || cache.has_grace_users()) && cache.is_used_against(*mode)))
+    locals.iter().any(|(local, mode)| {
+        local.inspect(|cache| (is_live || cache.has_grace_users()) && cache.is_used_against(*mode))
+    })
 }
 
 pub(super) fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {
-    locals.iter().any(|(local, _)| local.look(|cache| cache.was_in_use_since(since_ns)))
+    locals.iter().any(|(local, _)| local.inspect(|cache| cache.was_in_use_since(since_ns)))
 }
 
 /// The cause of a timeout. `is_in_use` means that the server or a local user has reported the lock in use.

@@ -18,11 +18,11 @@ pub(super) struct List {
     /// The guards of the running critical sections, oldest first.
     pub(super) running: Vec<GuardKey>,
     /// Number of acquires that may pass a stale critical section.
-    pub(super) passes: u32,
+    pub(super) pass_count: u32,
     /// The highest token of a stale critical section that such an acquire has passed.
-    pub(super) passed: Option<FencingToken>,
+    pub(super) highest_passed_token: Option<FencingToken>,
     /// The latest receipt's grant, and how many acquisitions it has had.
-    pub(super) latest: Option<(FencingToken, Arc<AtomicU64>)>,
+    pub(super) latest_receipt: Option<(FencingToken, Arc<AtomicU64>)>,
 }
 
 impl Acquisitions {
@@ -33,7 +33,7 @@ impl Acquisitions {
     /// The highest token that a stale critical section keeps, or 0.
     pub(super) fn highest_stale_token(&self, is_lost: impl Fn(&GuardKey) -> bool) -> FencingToken {
         let list = self.lock();
-        let lost = list.running.iter().filter(|key| is_lost(key) && list.passes == 0);
+        let lost = list.running.iter().filter(|key| is_lost(key) && list.pass_count == 0);
         lost.map(|key| key.token).max().unwrap_or(FencingToken(0))
     }
 }

@@ -13,7 +13,7 @@ use crate::core::heat::Heat;
 use crate::shell::sync::Mutex;
 
 /// An acquisition that has ended.
-pub(crate) struct Ended {
+pub(crate) struct EndedAcquisition {
     pub(super) name_hash: u64,
     pub(super) token: FencingToken,
     pub(super) cache_mode: CacheMode,
@@ -29,11 +29,11 @@ pub(crate) struct CachePolicy {
     score: AtomicU16,
     heat: Mutex<Heat>,
     /// The grants that are cached because they are hot, ordered by the boot time of their next check, in ns.
-    hot: Mutex<BTreeSet<(u64, LockName, FencingToken)>>,
+    hot_grants: Mutex<BTreeSet<(u64, LockName, FencingToken)>>,
     /// The earliest time in `hot`, or `u64::MAX`. It changes only while that mutex is held.
     next_check_ns: AtomicU64,
     /// The number of cached locks; see [`CachedLock::recount`].
-    cached: AtomicU64,
+    cached_count: AtomicU64,
 }
 
 impl CachePolicy {
@@ -42,9 +42,9 @@ impl CachePolicy {
             caching,
             score: AtomicU16::new(Score::FIRST.0),
             heat: Mutex::new(Heat::default()),
-            hot: Mutex::new(BTreeSet::new()),
+            hot_grants: Mutex::new(BTreeSet::new()),
             next_check_ns: AtomicU64::new(u64::MAX),
-            cached: AtomicU64::new(0),
+            cached_count: AtomicU64::new(0),
         }
     }
 
@@ -54,15 +54,15 @@ impl CachePolicy {
 
     /// Call this after every change to the lock. Returns whether it has become the only cached lock.
     pub(super) fn recount<W>(&self, cache: &mut CachedLock<W>) -> bool {
-        let change = cache.recount();
+        let change = cache.update_is_counted();
         if change == Some(false) {
-            self.cached.fetch_sub(1, Ordering::Relaxed);
+            self.cached_count.fetch_sub(1, Ordering::Relaxed);
         }
-        change == Some(true) && self.cached.fetch_add(1, Ordering::Relaxed) == 0
+        change == Some(true) && self.cached_count.fetch_add(1, Ordering::Relaxed) == 0
     }
 
     pub(super) fn has_cached(&self) -> bool {
-        self.cached.load(Ordering::Relaxed) > 0
+        self.cached_count.load(Ordering::Relaxed) > 0
     }
 
     fn score(&self) -> Score {
@@ -76,13 +76,13 @@ impl CachePolicy {
 
     /// Returns whether this is the earliest check.
     pub(super) fn schedule_check(&self, check_ns: u64, name: LockName, token: FencingToken) -> bool {
-        let mut hot = self.hot.lock();
+        let mut hot = self.hot_grants.lock();
         hot.insert((check_ns, name, token));
         self.next_check_ns.fetch_min(check_ns, Ordering::SeqCst) > check_ns
     }
 
     pub(super) fn take_due_check(&self, now_ns: u64) -> Option<(LockName, FencingToken)> {
-        let mut hot = self.hot.lock();
+        let mut hot = self.hot_grants.lock();
         hot.first().filter(|(check_ns, ..)| *check_ns <= now_ns)?;
         let (_, name, token) = hot.pop_first()?;
         self.next_check_ns.store(hot.first().map_or(u64::MAX, |(check_ns, ..)| *check_ns), Ordering::SeqCst);
@@ -94,7 +94,7 @@ impl CachePolicy {
     pub(crate) fn should_keep<W>(
         &self,
         cache: &mut CachedLock<W>,
-        Ended { name_hash, token, cache_mode, is_pinned, now_ns }: Ended,
+        EndedAcquisition { name_hash, token, cache_mode, is_pinned, now_ns }: EndedAcquisition,
         has_hook: bool,
     ) -> bool {
         let pays = cache.has_won_trial() || is_pinned || self.score().selects_for_trial(token);

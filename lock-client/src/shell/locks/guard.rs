@@ -33,7 +33,7 @@ pub struct LockGuard {
     validity: Validity,
     /// Whether dropping this guard removes a user from the lock. False after a release or a transfer, and during an
     /// upgrade, whose waiter counts as the user instead.
-    counts: AtomicBool,
+    counts_as_user: AtomicBool,
     /// Whether it was acquired together with other locks.
     pub(super) is_in_set: bool,
 }
@@ -46,7 +46,7 @@ impl LockGuard {
             key,
             cache_mode,
             validity: Validity::new(),
-            counts: AtomicBool::new(true),
+            counts_as_user: AtomicBool::new(true),
             is_in_set: false,
         }
     }
@@ -92,13 +92,13 @@ impl LockGuard {
     /// Invalidates the guard, and leaves it to the caller to end the acquisition. Returns false if another caller got
     /// there first.
     pub(super) fn take_acquisition(&self) -> bool {
-        let is_first = self.counts.swap(false, Ordering::Relaxed);
+        let is_first = self.counts_as_user.swap(false, Ordering::Relaxed);
         self.validity.end();
         is_first
     }
 
     pub(crate) fn is_transferred(&self) -> bool {
-        !self.counts.load(Ordering::Relaxed)
+        !self.counts_as_user.load(Ordering::Relaxed)
     }
 
     /// Returns the mode in which the lock is held.
@@ -164,10 +164,10 @@ impl LockGuard {
     #[inline]
     pub(crate) fn end(mut self, may_cache: bool) -> Option<(Arc<Shared>, RequestNumber)> {
         let cache_mode = if may_cache { self.cache_mode } else { CacheMode::Never };
-        if !std::mem::take(self.counts.get_mut()) || !self.local.end(self.key, cache_mode, Shared::send) {
+        if !std::mem::take(self.counts_as_user.get_mut()) || !self.local.end(self.key, cache_mode, Shared::send) {
             return None;
         }
-        let release = self.local.look(|cache| cache.releasing())?;
+        let release = self.local.inspect(|cache| cache.releasing())?;
         Some((self.local.shared()?, release))
     }
 
@@ -183,7 +183,7 @@ impl LockGuard {
         let value = LockValue::new(value)?;
         // Do this before sending the request, because the answer can get lost.
         let shared = self.stop_caching().ok_or(PublishError::NotHeld)?;
-        let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
+        let number = shared.calls.next_value_number.fetch_add(1, Ordering::Relaxed);
         let session = shared.session_id();
         let name = self.name().clone();
         let token = self.key.token;
@@ -224,7 +224,7 @@ impl LockGuard {
     /// See [`UpgradeError`].
     pub async fn upgrade(self) -> Result<LockGuard, UpgradeError> {
         let origin = self.local.lease().origin.clone();
-        origin.confine(UpgradeError::Ended(AcquireError::SessionLost), self.upgrade_in_owner_process()).await
+        origin.run_unless_forked(UpgradeError::Ended(AcquireError::SessionLost), self.upgrade_in_owner_process()).await
     }
 
     /// Does the work of [`LockGuard::upgrade`], in the process that owns the session.
@@ -237,7 +237,7 @@ impl LockGuard {
         let shared = self.local.shared();
         let upgrade = self.local.step(|cache, step| {
             // The session's stage is read while the mutex is held, so that a close cannot miss the new waiter.
-            let is_open = shared.is_some_and(|shared| shared.ending().is_none());
+            let is_open = shared.is_some_and(|shared| shared.ending_error().is_none());
             if is_open { cache.upgrade(self.key, reply, step) } else { Upgrade::Refused }
         });
         let waiter = match upgrade.unwrap_or(Upgrade::Refused) {
@@ -251,7 +251,7 @@ impl LockGuard {
 
         // The server decides. The waiter takes over the acquisition, so dropping this guard must not end it. The answer
         // is a new guard, which is still shared if the server rejected the upgrade.
-        *self.counts.get_mut() = false;
+        *self.counts_as_user.get_mut() = false;
         match waiting(waiter).await {
             Ok(guard) if guard.mode() == Mode::Exclusive => Ok(guard),
             Ok(guard) => Err(UpgradeError::NotAlone(guard)),
@@ -327,7 +327,7 @@ impl Drop for Waiting {
 impl Drop for LockGuard {
     #[inline]
     fn drop(&mut self) {
-        if *self.counts.get_mut() {
+        if *self.counts_as_user.get_mut() {
             // A drop does not wait for the write. If the user's next acquire beats the clerk, both requests share one
             // message, and so one flush on the members.
             self.local.end(self.key, self.cache_mode, Shared::wake_clerk);

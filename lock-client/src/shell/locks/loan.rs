@@ -36,7 +36,7 @@ const TERM_LIMIT: u64 = 1 << (TOKEN_SHIFT - TERM_SHIFT);
 pub(crate) struct Loan {
     word: AtomicU64,
     /// The boot time at which a user last took the loan, in ns.
-    used_ns: AtomicU64,
+    last_used_ns: AtomicU64,
 }
 
 impl Loan {
@@ -57,7 +57,7 @@ impl Loan {
         if word == NONE || word & USED != 0 || (word >> TERM_SHIFT) % TERM_LIMIT != term || !covers {
             return None;
         }
-        self.used_ns.store(now_ns, Ordering::Relaxed);
+        self.last_used_ns.store(now_ns, Ordering::Relaxed);
         self.replace(word, word | used_bit(mode)).then_some(FencingToken(word >> TOKEN_SHIFT))
     }
 
@@ -82,7 +82,7 @@ impl Loan {
             USED_SHARED => Some(Mode::Shared),
             _ => Some(Mode::Exclusive),
         };
-        Some((user, self.used_ns.load(Ordering::Relaxed)))
+        Some((user, self.last_used_ns.load(Ordering::Relaxed)))
     }
 
     /// Orders memory accesses like a mutex, because applications protect their own data with a lock.

@@ -27,7 +27,7 @@ use crate::error::AcquireError;
 use crate::shell::drop_wait::DropWait;
 use crate::shell::lease::Lease;
 use crate::shell::locks::acquisitions::Acquisitions;
-use crate::shell::locks::caching::{CachePolicy, Ended};
+use crate::shell::locks::caching::{CachePolicy, EndedAcquisition};
 use crate::shell::locks::first_question::FirstQuestions;
 use crate::shell::locks::loan::Loan;
 use crate::shell::locks::wins::Wins;
@@ -92,7 +92,7 @@ pub(crate) struct Flush {
 impl Flush {
     /// Whether the grant was forcibly released or ended with its session, in which case its hook must not run.
     pub(crate) fn is_moot(&self) -> bool {
-        !self.local.look(|cache| cache.is_to_flush(self.token))
+        !self.local.inspect(|cache| cache.is_to_flush(self.token))
     }
 
     /// Resolves once the hook must no longer run.
@@ -114,7 +114,7 @@ pub struct Reply {
 }
 
 /// Who sends a step's requests: [`Shared::send`] or [`Shared::wake_clerk`].
-type Sender = fn(&Shared);
+type SendFn = fn(&Shared);
 
 /// The result of a step, to be carried out once no mutex is held.
 pub(crate) struct StepResult {
@@ -122,16 +122,16 @@ pub(crate) struct StepResult {
     /// The step has learned that an operator has ended a grant.
     forced: bool,
     /// The outbox has requests that can be sent.
-    unsent: bool,
+    has_unsent: bool,
     /// A local user holds the lock or is waiting for it.
-    wanted: bool,
+    is_wanted: bool,
     /// A revoke keeps new shared users from joining the current ones.
     revoked: bool,
     /// The boot time until which users with invalid guards may rely on the grant, in ns. The lock needs a step at that
     /// time (L28).
     stale_until_ns: Option<u64>,
     /// Whether caching the lock has paid off, if the step revealed that.
-    trial: Option<bool>,
+    trial_result: Option<bool>,
 }
 
 /// A lock that the client knows about.
@@ -143,14 +143,14 @@ pub(crate) struct LocalLock {
     /// Weak, so that a guard keeps no descriptor of a closed client open.
     context: Weak<LockContext>,
     /// A copy of [`CachedLock::forced`] for the guards.
-    forced: AtomicU64,
+    highest_forced_token: AtomicU64,
     /// Only a hint, so it needs no scheduling point in the thread tests.
     is_pinned: AtomicBool,
     /// The lock is cached only because it is hot. Also a hint.
     is_hot: AtomicBool,
     /// The highest fencing token that the application has read. The read happens before its guard is dropped, so the
     /// loan or the mutex orders it before the next acquisition.
-    read: atomic::AtomicU64,
+    highest_read_token: atomic::AtomicU64,
     /// Number of [`Unused`](super::unused::Unused) marks.
     pub(super) unused_guards: atomic::AtomicU32,
     pub(super) first_questions: FirstQuestions,
@@ -172,10 +172,10 @@ impl LocalLock {
             name_hash,
             lease,
             context,
-            forced,
+            highest_forced_token: forced,
             is_pinned,
             is_hot,
-            read,
+            highest_read_token: read,
             unused_guards: atomic::AtomicU32::default(),
             first_questions: FirstQuestions::default(),
             wins: Wins::default(),
@@ -206,7 +206,7 @@ impl LocalLock {
 
     /// Whether an operator has ended the grant.
     pub(crate) fn is_forced(&self, token: FencingToken) -> bool {
-        token.0 <= self.forced.load(Ordering::Acquire)
+        token.0 <= self.highest_forced_token.load(Ordering::Acquire)
     }
 
     /// Like [`LocalLock::valid_for`], but also makes the client keep the grant for that long (L28).
@@ -225,13 +225,13 @@ impl LocalLock {
     #[inline]
     pub(crate) fn on_token_read(&self, token: FencingToken) {
         if !self.is_token_read(token) {
-            self.read.fetch_max(token.0, Ordering::Relaxed);
+            self.highest_read_token.fetch_max(token.0, Ordering::Relaxed);
         }
     }
 
     #[inline]
     fn is_token_read(&self, token: FencingToken) -> bool {
-        token.0 <= self.read.load(Ordering::Relaxed)
+        token.0 <= self.highest_read_token.load(Ordering::Relaxed)
     }
 
     /// Begins an acquisition, if the lock is cached and free.
@@ -280,7 +280,7 @@ impl LocalLock {
 
     /// Handles a dropped guard. Returns false if it is certain that no release will follow.
     #[inline]
-    pub(crate) fn end(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) -> bool {
+    pub(crate) fn end(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: SendFn) -> bool {
         if self.is_inherited() {
             return false;
         }
@@ -311,7 +311,7 @@ impl LocalLock {
     /// Ends an acquisition under the mutex. Returns true if a release may follow, and false if the session keeps the
     /// lock. In the latter case, the caller does not check for a release, because that would lock the mutex and so
     /// recall the loan.
-    fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: Sender) -> bool {
+    fn end_in_core(self: &Arc<Self>, guard: GuardKey, cache_mode: CacheMode, send: SendFn) -> bool {
         let mut cache = self.lock();
         cache.on_user(cache_mode);
         let term = cache.end_grace(guard);
@@ -326,7 +326,7 @@ impl LocalLock {
         }
 
         // With the loan, the next acquisition needs no mutex.
-        if let Some(grant) = cache.lendable() {
+        if let Some(grant) = cache.lendable_grant() {
             self.loan.lend(grant);
         }
         drop(cache);
@@ -345,16 +345,17 @@ impl LocalLock {
         mut cache: MutexGuard<'_, CachedLock<Reply>>,
         token: FencingToken,
         cache_mode: CacheMode,
-        send: Sender,
+        send: SendFn,
     ) -> bool {
         let now_ns = self.lease.clock.boot_ns();
-        let ended = Ended { name_hash: self.name_hash, token, cache_mode, is_pinned: self.is_pinned(), now_ns };
+        let ended =
+            EndedAcquisition { name_hash: self.name_hash, token, cache_mode, is_pinned: self.is_pinned(), now_ns };
         let has_hook = context.has_recovery_hook || context.has_revoke_hook();
         let keeps = context.policy.should_keep(&mut cache, ended, has_hook);
         if !keeps {
             let (_, decided) = self.decide(context, &mut cache, &mut context.shared.outbox.lock(), CachedLock::give_up);
             drop(cache);
-            self.after(context, decided, send);
+            self.finish_step(context, decided, send);
             return true;
         }
 
@@ -410,7 +411,7 @@ impl LocalLock {
     }
 
     /// Reads the core's state.
-    pub(crate) fn look<R>(&self, at: impl FnOnce(&CachedLock<Reply>) -> R) -> R {
+    pub(crate) fn inspect<R>(&self, at: impl FnOnce(&CachedLock<Reply>) -> R) -> R {
         at(&self.lock())
     }
 
@@ -424,7 +425,7 @@ impl LocalLock {
 
     fn step_with<R>(
         self: &Arc<Self>,
-        send: Sender,
+        send: SendFn,
         decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
     ) -> Option<R> {
         let context = self.context()?;
@@ -432,7 +433,7 @@ impl LocalLock {
             let mut cache = self.lock();
             self.decide(&context, &mut cache, &mut context.shared.outbox.lock(), decide)
         };
-        self.after(&context, done, send);
+        self.finish_step(&context, done, send);
         Some(result)
     }
 
@@ -462,21 +463,32 @@ impl LocalLock {
         cache.report_queued(was_queued, &mut outbox.queued);
         context.policy.recount(cache);
         // Guards must see the forced release before the client can send the release that confirms it.
-        let forced = cache.forced().0 > self.forced.load(Ordering::Relaxed);
+        let forced = cache.forced().0 > self.highest_forced_token.load(Ordering::Relaxed);
         if forced {
-            self.forced.store(cache.forced().0, Ordering::Release);
+            self.highest_forced_token.store(cache.forced().0, Ordering::Release);
         }
         let unsent = outbox.needs_sender();
         let wanted = cache.is_wanted();
         let revoked = cache.is_revoked_under_readers();
         let stale_until_ns = cache.stale_until_ns();
         let trial = cache.take_trial_result();
-        (result, StepResult { effects, forced, unsent, wanted, revoked, stale_until_ns, trial })
+        (
+            result,
+            StepResult {
+                effects,
+                forced,
+                has_unsent: unsent,
+                is_wanted: wanted,
+                revoked,
+                stale_until_ns,
+                trial_result: trial,
+            },
+        )
     }
 
     /// Carries out a decision. The caller holds no mutex.
-    pub(crate) fn after(self: &Arc<Self>, context: &LockContext, done: StepResult, send: Sender) {
-        if done.unsent {
+    pub(crate) fn finish_step(self: &Arc<Self>, context: &LockContext, done: StepResult, send: SendFn) {
+        if done.has_unsent {
             send(&context.shared);
         }
         // Users and hooks that are waiting for the loss of their grant listen on the lease.
@@ -490,12 +502,12 @@ impl LocalLock {
         if let Some(until_ns) = done.stale_until_ns {
             context.shared.on_stale(until_ns);
         }
-        if let Some(is_won) = done.trial {
+        if let Some(is_won) = done.trial_result {
             context.policy.on_trial_ended(is_won);
         }
         context.stepped.notify_waiters();
         // A client whose handles have all been dropped ends its session once no lock has a user.
-        if !done.wanted && self.lease.is_orphaned() {
+        if !done.is_wanted && self.lease.is_orphaned() {
             self.lease.changed.notify_waiters();
         }
         for effect in done.effects {
@@ -512,7 +524,7 @@ impl LocalLock {
         if let Some((user, used_ns)) = self.loan.recall() {
             cache.on_recalled(user, used_ns);
         }
-        cache.on_token_read(FencingToken(self.read.load(Ordering::Relaxed)));
+        cache.on_token_read(FencingToken(self.highest_read_token.load(Ordering::Relaxed)));
         let term = self.lease.lock_term();
         if cache.term() < term {
             // Users that only call `is_valid` also get the time that the lease had left.
@@ -531,7 +543,7 @@ impl LocalLock {
         cache
     }
 
-    fn carry_out(self: &Arc<Self>, context: &LockContext, effect: Effect<Reply>, send: Sender) {
+    fn carry_out(self: &Arc<Self>, context: &LockContext, effect: Effect<Reply>, send: SendFn) {
         let refuse = |waiter: Reply, error| drop(waiter.sender.send(Err(error)));
         match effect {
             Effect::Serve { waiter, guard } => {
@@ -548,7 +560,7 @@ impl LocalLock {
             Effect::Ready { set } => context.on_ready(set),
             // The waiter notices that the channel is closed.
             Effect::Dissolve { waiter } | Effect::Spent { waiter } => drop(waiter),
-            Effect::End { waiter } => refuse(waiter, context.shared.ending().unwrap_or(AcquireError::Closed)),
+            Effect::End { waiter } => refuse(waiter, context.shared.ending_error().unwrap_or(AcquireError::Closed)),
             Effect::Flush { from, to, token } => {
                 let hook = context.revoke_hook.get().expect("without a hook, `decide` has ended the flush");
                 hook(Flush { local: Arc::clone(self), from, to, token });

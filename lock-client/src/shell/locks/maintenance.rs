@@ -165,7 +165,7 @@ impl LockTable for Locks {
         for (name, token) in std::iter::from_fn(|| policy.take_due_check(now_ns)).take(CHECK_BATCH_SIZE) {
             if let Some(local) = self.table.find(name.as_str())
                 && let Some(Some(check_ns)) =
-                    local.step(|cache, step| local.is_hot().then(|| cache.cool(token, step))?)
+                    local.step(|cache, step| local.is_hot().then(|| cache.check_hot_grant(token, step))?)
             {
                 policy.schedule_check(check_ns, name, token);
             }

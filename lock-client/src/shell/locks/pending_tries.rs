@@ -87,5 +87,5 @@ async fn unless<T>(
             _ => Ok(None),
         }
     };
-    locks.shared.confine(AcquireError::SessionLost, race).await
+    locks.shared.run_unless_forked(AcquireError::SessionLost, race).await
 }

@@ -25,7 +25,7 @@ impl Receipt {
     /// Counts an acquisition. Returns `None` if it may share its token, because it is shared or explicitly cached.
     pub fn take(guard: &LockGuard) -> Option<Self> {
         let token = guard.peek_token();
-        let latest = &mut guard.local.acquisitions.lock().latest;
+        let latest = &mut guard.local.acquisitions.lock().latest_receipt;
         latest.take_if(|(latest, _)| *latest < token);
         // A guard from an earlier grant is invalid, and no further acquisition of that grant follows it.
         let (_, acquisitions) =

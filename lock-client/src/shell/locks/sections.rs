@@ -122,7 +122,7 @@ impl OccupiedLock {
 
     /// Lets the session release a stale critical section's grant, until the result is dropped.
     pub fn pass(self) -> Pass {
-        self.0.acquisitions.lock().passes += 1;
+        self.0.acquisitions.lock().pass_count += 1;
         self.0.step(CachedLock::settle);
         Pass(self)
     }
@@ -138,13 +138,13 @@ impl Pass {
     pub fn take_report(&self) -> Option<&LockName> {
         let Pass(OccupiedLock(local)) = self;
         let (term, _) = local.lease().live_term()?;
-        if local.look(CachedLock::has_grace_users) {
+        if local.inspect(CachedLock::has_grace_users) {
             return None;
         }
         let mut list = local.acquisitions.lock();
         let lost = list.running.iter().filter(|key| self.0.has_lost(key, term)).map(|key| key.token).max()?;
-        (list.passed < Some(lost) && !local.is_forced(lost)).then(|| {
-            list.passed = Some(lost);
+        (list.highest_passed_token < Some(lost) && !local.is_forced(lost)).then(|| {
+            list.highest_passed_token = Some(lost);
             local.name()
         })
     }
@@ -154,7 +154,7 @@ impl Drop for Pass {
     fn drop(&mut self) {
         let Pass(OccupiedLock(local)) = self;
         if !local.is_inherited() {
-            local.acquisitions.lock().passes -= 1;
+            local.acquisitions.lock().pass_count -= 1;
         }
     }
 }

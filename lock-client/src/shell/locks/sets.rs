@@ -61,7 +61,7 @@ async fn join_queues(locks: &Locks, locals: SetLocks, cache_mode: CacheMode) -> 
             break guards;
         }
         // The lease ran out, or an operator ended a grant. A set is acquired as a whole, so start over.
-        if let Some(error) = locks.shared.ending() {
+        if let Some(error) = locks.shared.ending_error() {
             return Err(error);
         }
     };
@@ -106,7 +106,7 @@ impl QueuedSet<'_> {
         context.sets.lock().insert(id, Arc::clone(locals));
         let mut caches: Vec<_> = locals.iter().map(|(local, _)| local.lock()).collect();
         // The stage is read while the mutexes are held; see `closing.rs`.
-        if let Some(error) = context.shared.ending() {
+        if let Some(error) = context.shared.ending_error() {
             return Err(error);
         }
         let mut outbox = context.shared.outbox.lock();
@@ -121,7 +121,7 @@ impl QueuedSet<'_> {
         }
         drop((outbox, caches));
         for (local, done) in decided {
-            local.after(context, done, Shared::send);
+            local.finish_step(context, done, Shared::send);
         }
         Ok(())
     }

@@ -85,7 +85,7 @@ struct Entry {
     /// The name's hash, stored so that the shard can grow without reading all names.
     hash: u64,
     /// The lock's time in `by_use`.
-    used_ns: u64,
+    last_used_ns: u64,
 }
 
 /// The state of the first lock in a shard's order.
@@ -105,13 +105,13 @@ enum Oldest {
 pub(crate) struct Overdue {
     pub(crate) locals: Vec<Arc<LocalLock>>,
     /// Number of locks that the search examined.
-    looks: usize,
+    examined_count: usize,
 }
 
 impl Overdue {
     /// Whether the search stopped at its limit, so that there may be more overdue locks.
     pub(crate) fn is_truncated(&self) -> bool {
-        self.looks == SCAN_MAX
+        self.examined_count == SCAN_MAX
     }
 }
 
@@ -135,7 +135,9 @@ impl Table {
         let local = Arc::new(LocalLock::new(name.clone(), hash, Arc::clone(&self.lease), Weak::clone(&self.context)));
         let used_ns = self.lease.clock.boot_ns();
         shard.by_use.insert((used_ns, name));
-        shard.locals.insert_unique(hash, Entry { local: Arc::clone(&local), hash, used_ns }, |entry| entry.hash);
+        shard
+            .locals
+            .insert_unique(hash, Entry { local: Arc::clone(&local), hash, last_used_ns: used_ns }, |entry| entry.hash);
         self.count.fetch_add(1, Ordering::Relaxed);
         Ok(local)
     }
@@ -168,7 +170,7 @@ impl Table {
         // The release that confirms a forced release may still be unanswered. A later search removes such a lock, as
         // well as the locks that are kept because they are worth caching.
         if local.is_pinned()
-            || !local.look(|cache| cache.is_unknown() && cache.forced().0 == 0 && !cache.has_won_trial())
+            || !local.inspect(|cache| cache.is_unknown() && cache.forced().0 == 0 && !cache.has_won_trial())
         {
             return;
         }
@@ -181,7 +183,7 @@ impl Table {
         if let Ok(entry) = shard.locals.find_entry(hash, is_named(hash, name.as_str()))
             && entry.get().is_unknown()
         {
-            let used_ns = entry.remove().0.used_ns;
+            let used_ns = entry.remove().0.last_used_ns;
             shard.by_use.remove(&(used_ns, name));
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
@@ -205,7 +207,7 @@ impl Table {
             // If the oldest lock may stay, so may all others.
             let may_stay = excess == 0 && !is_idle_too_long;
             if may_stay || futile >= FUTILE_SCAN_MAX {
-                return Overdue { locals, looks };
+                return Overdue { locals, examined_count: looks };
             }
             let oldest = self.shards[index].lock().take_oldest(&self.hasher, now_ns);
             match oldest {
@@ -224,7 +226,7 @@ impl Table {
             }
             fronts.extend(self.front_of(index));
         }
-        Overdue { locals, looks: looks_max }
+        Overdue { locals, examined_count: looks_max }
     }
 
     /// The time of the oldest known use in a shard, with the shard's index. `Reverse` puts the oldest on top of a heap.
@@ -247,7 +249,7 @@ impl Entry {
     /// Whether the lock can be removed: the session neither holds it nor has requested it, and there is no other handle
     /// to it.
     fn is_unknown(&self) -> bool {
-        Arc::strong_count(&self.local) == 1 && self.local.look(|cache| cache.is_unknown())
+        Arc::strong_count(&self.local) == 1 && self.local.inspect(|cache| cache.is_unknown())
     }
 }
 
@@ -264,14 +266,14 @@ impl Shard {
             return Oldest::Removed;
         }
         let entry = entry.into_mut();
-        let idle_since_ns = entry.local.look(|cache| cache.is_idle().then(|| cache.last_used_ns()));
+        let idle_since_ns = entry.local.inspect(|cache| cache.is_idle().then(|| cache.last_used_ns()));
         let (used_ns, oldest) = match idle_since_ns {
             Some(idle_since_ns) if idle_since_ns > listed_ns => (idle_since_ns, Oldest::Moved),
             // The client is about to release the lock, so its position does not matter.
             Some(_) => (now_ns, Oldest::Idle(Arc::clone(&entry.local))),
             None => (now_ns, Oldest::InUse),
         };
-        entry.used_ns = used_ns;
+        entry.last_used_ns = used_ns;
         self.by_use.insert((used_ns, name));
         oldest
     }
@@ -336,13 +338,13 @@ mod tests {
             assert_eq!(found, (1..=100).collect::<Vec<_>>());
             // The search examines each lock twice: it corrects the time of use, then finds the lock
             // idle.
-            assert!(overdue.looks <= 2 * 100 + 1, "{} looks", overdue.looks);
+            assert!(overdue.examined_count <= 2 * 100 + 1, "{} looks", overdue.examined_count);
         });
     }
 
     #[test]
     fn a_search_examines_no_lock_if_the_table_is_within_its_limits() {
-        with_table(|table, _| assert_eq!(table.overdue(LOCKS * MS, limits(3000)).looks, 0));
+        with_table(|table, _| assert_eq!(table.overdue(LOCKS * MS, limits(3000)).examined_count, 0));
     }
 
     #[test]
@@ -352,7 +354,11 @@ mod tests {
                 local.lock().start_cached(Mode::Exclusive, 0, LOCKS * MS).expect("it is cached");
             }
             let overdue = table.overdue(LOCKS * MS, limits(10));
-            assert!(overdue.locals.is_empty() && overdue.looks <= FUTILE_SCAN_MAX, "{} looks", overdue.looks);
+            assert!(
+                overdue.locals.is_empty() && overdue.examined_count <= FUTILE_SCAN_MAX,
+                "{} looks",
+                overdue.examined_count
+            );
         });
     }
 

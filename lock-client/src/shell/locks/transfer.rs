@@ -14,7 +14,7 @@ use crate::core::cache::acquisitions::CacheMode;
 use crate::core::session::SILENCE_MAX;
 use crate::core::tickets::{GrantKey, Transfer};
 use crate::error::{AcquireError, ClaimError, TransferError};
-use crate::shell::locks::acquire::Wanted;
+use crate::shell::locks::acquire::TableEntryGuard;
 use crate::shell::locks::guard::{LockGuard, Waiting};
 use crate::shell::locks::local_lock::LocalLock;
 use crate::shell::locks::maintenance::Locks;
@@ -40,7 +40,7 @@ impl LockGuard {
         let mut secret = TicketSecret([0; 16]);
         SysRng.try_fill_bytes(&mut secret.0).expect("the operating system provides random numbers");
         let origin = self.local.lease().origin.clone();
-        origin.confine(TransferError::NotHeld, self.transfer_with(secret, within)).await
+        origin.run_unless_forked(TransferError::NotHeld, self.transfer_with(secret, within)).await
     }
 
     /// Performs the initial checks of [`LockGuard::transfer`] without consuming the guard.
@@ -134,11 +134,11 @@ impl Drop for PendingTransfer<'_> {
 /// Waits indefinitely for the answer to a claim.
 pub(crate) async fn claim(locks: &Locks, ticket: &Ticket, cache_mode: CacheMode) -> Result<LockGuard, ClaimError> {
     ticket.check_cluster(locks.shared.calls.cluster_id())?;
-    let wanted = Wanted::new(locks, locks.table.local(ticket.name().as_str()).map_err(AcquireError::from)?);
+    let wanted = TableEntryGuard::new(locks, locks.table.local(ticket.name().as_str()).map_err(AcquireError::from)?);
     let _counted = locks.count_waiters(1)?;
     let (reply, waiting) = Waiting::prepare(wanted.local(), cache_mode);
     // The stage is read while the mutex is held; see `closing.rs`.
-    let claimer = wanted.local().step(|cache, step| match locks.shared.ending() {
+    let claimer = wanted.local().step(|cache, step| match locks.shared.ending_error() {
         Some(error) => Err(error),
         None => Ok(cache.claim(ticket.secret(), reply, step)),
     });

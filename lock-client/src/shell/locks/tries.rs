@@ -113,10 +113,10 @@ pub(super) async fn attempt<T>(
         });
         unless_in_use(locks, locals, acquire, answer, TRY_WAIT).await
     };
-    let outcome = shared.confine(AcquireError::SessionLost, tried).await?;
+    let outcome = shared.run_unless_forked(AcquireError::SessionLost, tried).await?;
     count_try(locks, outcome.is_some());
     if outcome.is_none() && must_pause(locks, locals) {
-        shared.within(REFUSAL_PAUSE, shared.ended()).await;
+        shared.within(REFUSAL_PAUSE, shared.until_ended()).await;
     }
     Ok(outcome)
 }
@@ -173,7 +173,7 @@ fn begin_first_question(locals: &LocalLocks) -> Option<Vec<RwLockReadGuard<'_, (
     let mut questions = Vec::new();
     for (local, _) in locals {
         let question = local.first_questions.begin()?;
-        if !local.look(CachedLock::is_unused_locally) {
+        if !local.inspect(CachedLock::is_unused_locally) {
             return None;
         }
         questions.push(question);
@@ -204,7 +204,7 @@ pub(crate) async fn until_used_elsewhere(locks: &Locks, locals: &LocalLocks) {
 
 async fn is_used_elsewhere(shared: &Shared, locals: &LocalLocks) -> bool {
     // The connection can outlive the session, whose acquire has to report the end.
-    if shared.ending().is_some() {
+    if shared.ending_error().is_some() {
         return false;
     }
     let set = LockSet::new(locals.iter().map(|(local, mode)| (local.name().clone(), *mode)));

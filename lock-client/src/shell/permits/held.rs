@@ -32,7 +32,7 @@ impl PermitRequest {
         }
         let release = table.core.lock().end(self.acquire, &mut shared.outbox.lock())?;
         shared.send();
-        if shared.ending().is_some() {
+        if shared.ending_error().is_some() {
             table.changed.notify_waiters();
         }
         Some(release)
@@ -48,11 +48,11 @@ impl PermitRequest {
         poll_fn(|context| {
             let mut permits = self.table.core.lock();
             let term = self.table.shared.lease.live_term().map(|(term, _)| term);
-            if let Some(error) = self.table.shared.ending() {
+            if let Some(error) = self.table.shared.ending_error() {
                 return Poll::Ready(Err(error));
             }
             match (permits.state(self.acquire), term) {
-                (None | Some(PermitState::Asked | PermitState::Queued), _)
+                (None | Some(PermitState::Requested | PermitState::Queued), _)
                 | (Some(PermitState::Granted { .. }), None) => {
                     permits.wait(self.acquire, context.waker().clone());
                     Poll::Pending
@@ -72,9 +72,9 @@ impl Drop for PermitRequest {
 
 /// The latest request made while waiting for a permit.
 #[derive(Default)]
-pub(crate) struct Asked(Mutex<Option<RequestNumber>>);
+pub(crate) struct LatestRequest(Mutex<Option<RequestNumber>>);
 
-impl Asked {
+impl LatestRequest {
     /// Whether the server has queued the request.
     pub(crate) fn is_queued(&self, table: &PermitTable) -> bool {
         let acquire = *self.0.lock();
@@ -88,7 +88,7 @@ pub(crate) async fn acquire_permit(
     name: &LockName,
     size: PermitSize,
     wait: bool,
-    asked: &Asked,
+    asked: &LatestRequest,
 ) -> Result<Option<HeldPermit>, AcquireError> {
     let shared = &table.shared;
     // This loops only if an operator forcibly releases the permit before its user gets it.
@@ -98,7 +98,7 @@ pub(crate) async fn acquire_permit(
         if let Some(release) = release {
             table.until_released(&release).await;
         }
-        if let Some(error) = shared.ending() {
+        if let Some(error) = shared.ending_error() {
             return Err(error);
         }
         let acquire = table.core.lock().acquire(name, size, wait, &mut shared.outbox.lock());
@@ -117,9 +117,9 @@ pub(crate) async fn acquire_permit(
                 }));
             }
             (PermitState::Full, _) => return Ok(None),
-            (PermitState::Limited(limit), _) => return Err(AcquireError::Limit(limit)),
+            (PermitState::LimitReached(limit), _) => return Err(AcquireError::Limit(limit)),
             (PermitState::Denied(reason), _) => return Err(AcquireError::Denied(reason)),
-            (PermitState::Forced | PermitState::Asked | PermitState::Queued, _) => {}
+            (PermitState::Forced | PermitState::Requested | PermitState::Queued, _) => {}
         }
     }
 }

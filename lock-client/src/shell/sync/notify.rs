@@ -9,7 +9,7 @@ use super::atomic::{AtomicBool, Ordering};
 pub(crate) struct Notify {
     inner: tokio::sync::Notify,
     /// Every read of this is a scheduling point.
-    point: AtomicBool,
+    scheduling_point: AtomicBool,
 }
 
 impl Notify {
@@ -29,6 +29,6 @@ impl Notify {
     }
 
     fn schedule(&self) {
-        self.point.load(Ordering::SeqCst);
+        self.scheduling_point.load(Ordering::SeqCst);
     }
 }

@@ -100,7 +100,7 @@ impl Clerk {
     /// Whether the session has ended, or is in use and has nothing to send.
     fn is_quiescent(&self) -> bool {
         let over = self.bench.shared.is_over();
-        over || (!self.bench.shared.outbox.lock().has_unsent() && self.bench.shared.ending().is_none())
+        over || (!self.bench.shared.outbox.lock().has_unsent() && self.bench.shared.ending_error().is_none())
     }
 
     fn server<R>(&self, act: impl FnOnce(&mut Server) -> R) -> R {

@@ -170,7 +170,7 @@ fn a_session_that_was_closed_is_not_lost_afterwards() {
             let (bench, _work) = bench();
             bench.parts.end(Stage::Closed);
             bench.parts.end(Stage::Lost);
-            assert_eq!(bench.shared.ending(), Some(AcquireError::Closed));
+            assert_eq!(bench.shared.ending_error(), Some(AcquireError::Closed));
         },
         1,
     );
@@ -205,7 +205,7 @@ fn a_session_without_handles_closes_when_no_user_has_or_wants_a_lock() {
         run(2, 6, |bench| {
             bench.shared.lease.set_orphaned();
             shuttle::future::block_on(async {
-                bench.parts.unused().await;
+                bench.parts.until_unused().await;
                 bench.parts.flush_all().await.expect("every hook succeeds");
             });
             bench.parts.end(Stage::Closed);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use budget::Budget;
 pub(crate) use clock::Segment;
-pub(crate) use outages::{Clocks, OutageDetector, Progress, Served};
+pub(crate) use outages::{Clocks, LastActive, OutageDetector, Progress};
 pub(crate) use sampler::{Batch, ObservedRole, SAMPLE_INTERVAL_MS, Sampler};
 
 /// Maximum number of prefixes in [`Dropped`]. Beyond that, all names count as affected.
@@ -34,7 +34,7 @@ pub(crate) struct Moment {
 
 /// A hold, wait or run. The machine leaves the times of the record at 0, and the sampler sets them.
 #[derive(Clone, Debug)]
-pub(crate) struct Use {
+pub(crate) struct HistoryEntry {
     pub(crate) record: Record,
     /// Identity in the session's certificate. Empty if the session has none.
     pub(crate) owner: Arc<str>,
@@ -45,13 +45,13 @@ pub(crate) struct Use {
 
 /// Records that were dropped for lack of room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Dropped {
+pub(crate) struct DroppedRecords {
     pub(crate) count: u64,
     /// Every dropped record's name starts with one of these.
     prefixes: BTreeSet<String>,
 }
 
-impl Dropped {
+impl DroppedRecords {
     pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -61,7 +61,7 @@ impl Dropped {
         self.add_prefix(group_of(name));
     }
 
-    pub(crate) fn merge(&mut self, other: &Dropped) {
+    pub(crate) fn merge(&mut self, other: &DroppedRecords) {
         self.count += other.count;
         for prefix in &other.prefixes {
             self.add_prefix(prefix);

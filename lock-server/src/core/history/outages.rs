@@ -47,7 +47,7 @@ pub(crate) struct Progress {
 
 /// When a member last saw the cluster active. Members persist this, so the fields must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Served {
+pub(crate) struct LastActive {
     real_ms: u64,
     op: u64,
     service_us: u64,
@@ -62,30 +62,30 @@ struct Sample {
 #[derive(Debug)]
 pub(crate) struct OutageDetector {
     /// The last sample in which the cluster was active.
-    served: Option<Sample>,
+    last_active: Option<Sample>,
     /// Monotonic time until which this member distrusts its role after a pause.
     doubt_until_ms: Option<i64>,
     /// While the role is in doubt, the sample since which the cluster has appeared active again.
     resumed: Option<Sample>,
     /// Monotonic time of the last sample. `None` before the first one.
-    sampled_ms: Option<i64>,
+    last_sample_ms: Option<i64>,
 }
 
 impl OutageDetector {
     /// `stored` is the last result of [`OutageDetector::served`] in the previous process.
-    pub(crate) fn new(stored: Option<Served>, now: Clocks) -> Self {
-        let served = stored.map(|Served { real_ms, op, service_us }| {
+    pub(crate) fn new(stored: Option<LastActive>, now: Clocks) -> Self {
+        let served = stored.map(|LastActive { real_ms, op, service_us }| {
             let monotonic_ms = now.monotonic_ms.saturating_sub_unsigned(now.real_ms.saturating_sub(real_ms));
             let moment = Moment { op, service_us };
             let progress = Progress { moment, shortest_lease_ms: None, oldest_session_op: None, tick_cap_ms: 0 };
             Sample { at: Clocks { monotonic_ms, real_ms }, progress }
         });
-        OutageDetector { served, doubt_until_ms: None, resumed: None, sampled_ms: None }
+        OutageDetector { last_active: served, doubt_until_ms: None, resumed: None, last_sample_ms: None }
     }
 
-    pub(crate) fn served(&self) -> Option<Served> {
-        let Sample { at, progress: Progress { moment, .. } } = self.served?;
-        Some(Served { real_ms: at.real_ms, op: moment.op, service_us: moment.service_us })
+    pub(crate) fn last_active(&self) -> Option<LastActive> {
+        let Sample { at, progress: Progress { moment, .. } } = self.last_active?;
+        Some(LastActive { real_ms: at.real_ms, op: moment.op, service_us: moment.service_us })
     }
 
     /// Called when this member becomes the active primary. It has not executed any new op yet, so the sessions are
@@ -93,15 +93,15 @@ impl OutageDetector {
     pub(crate) fn begin_serving(&mut self, progress: Progress, at: Clocks) -> Option<Outage> {
         self.doubt_until_ms = None;
         self.resumed = None;
-        self.sampled_ms = Some(at.monotonic_ms);
+        self.last_sample_ms = Some(at.monotonic_ms);
         let now = Sample { at, progress };
-        between(self.served.replace(now)?, now, progress, 1)
+        outage_between(self.last_active.replace(now)?, now, progress, 1)
     }
 
     /// Called several times a second. Returns an outage if this member remained the primary throughout it.
     pub(crate) fn sample(&mut self, role: ObservedRole, progress: Progress, at: Clocks) -> Option<Outage> {
         let now = Sample { at, progress };
-        let previous_ms = self.sampled_ms.replace(at.monotonic_ms);
+        let previous_ms = self.last_sample_ms.replace(at.monotonic_ms);
         if previous_ms.is_some_and(|previous_ms| at.monotonic_ms.abs_diff(previous_ms) >= OUTAGE_MIN_MS) {
             self.doubt_until_ms = Some(at.monotonic_ms + STALE_ROLE_MS);
             self.resumed = None;
@@ -115,19 +115,19 @@ impl OutageDetector {
             return None;
         }
         let end = self.resumed.take().unwrap_or(now);
-        let before = self.served.replace(now)?;
+        let before = self.last_active.replace(now)?;
         if role != ObservedRole::Primary {
             return None;
         }
         // Use the sessions from before the outage, because clients may have ended theirs in the first ops after it. Two
         // ticks can span the outage: one that was waiting to commit, and the overdue one after it.
-        between(before, end, before.progress, 2)
+        outage_between(before, end, before.progress, 2)
     }
 }
 
 /// The outage between two samples in which the cluster was active. `sessions` describes the sessions at the time. If
 /// more service time passed than `spanning_ticks` can account for, the cluster was active in between.
-fn between(before: Sample, after: Sample, sessions: Progress, spanning_ticks: u64) -> Option<Outage> {
+fn outage_between(before: Sample, after: Sample, sessions: Progress, spanning_ticks: u64) -> Option<Outage> {
     let elapsed_ms = after.at.monotonic_ms.abs_diff(before.at.monotonic_ms);
     let service_ms = after.progress.moment.service_us.saturating_sub(before.progress.moment.service_us) / 1000;
 
@@ -208,7 +208,7 @@ mod tests {
 
         fn restart(&mut self, after_ms: u64) {
             self.now = Clocks { monotonic_ms: 0, real_ms: self.now.real_ms + after_ms };
-            self.detector = OutageDetector::new(self.detector.served(), self.now);
+            self.detector = OutageDetector::new(self.detector.last_active(), self.now);
         }
 
         /// Becomes the active primary, and returns the start and end of every outage.

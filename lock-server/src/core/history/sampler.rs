@@ -10,7 +10,7 @@ use lock_protocol::Resource;
 use lock_protocol::history::{Ended, HistoryQuery, Kind, Selection};
 
 use super::clock::{Clock, Segment, offset_ms};
-use super::{Dropped, Moment, Use};
+use super::{DroppedRecords, HistoryEntry, Moment};
 use crate::core::machine::Machine;
 
 /// Sampling interval, and therefore the typical error of a timestamp.
@@ -38,69 +38,74 @@ pub(crate) enum ObservedRole {
 pub(crate) struct Batch {
     pub(crate) start_ms: u64,
     pub(crate) end_ms: u64,
-    pub(crate) uses: Vec<Use>,
-    pub(crate) dropped: Dropped,
+    pub(crate) entries: Vec<HistoryEntry>,
+    pub(crate) dropped: DroppedRecords,
     /// The state that the next process needs for [`Sampler::new`], if it has changed.
     pub(crate) segments: Option<Vec<Segment>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Previous {
+struct PreviousSample {
     op: u64,
     at_ms: u64,
     /// Largest offset between wall-clock time and service time since the last gap.
     offset_ms: i64,
     /// When a backup starts recording.
-    settled_ms: u64,
+    records_from_ms: u64,
 }
 
 #[derive(Debug)]
 pub(crate) struct Sampler {
     threshold_ms: u64,
     clock: Clock,
-    previous: Option<Previous>,
+    previous: Option<PreviousSample>,
     /// Whether the machine has installed a snapshot since the previous sample.
-    has_skipped: bool,
+    has_installed_snapshot: bool,
     /// Last time at which the machine was known to be up to date.
-    current_ms: Option<u64>,
+    up_to_date_ms: Option<u64>,
 }
 
 impl Sampler {
     pub(crate) fn new(machine: &mut Machine, threshold_ms: u64, segments: Vec<Segment>) -> Sampler {
-        let mut sampler =
-            Sampler { threshold_ms, clock: Clock::new(segments), previous: None, has_skipped: false, current_ms: None };
-        sampler.restored(machine);
+        let mut sampler = Sampler {
+            threshold_ms,
+            clock: Clock::new(segments),
+            previous: None,
+            has_installed_snapshot: false,
+            up_to_date_ms: None,
+        };
+        sampler.on_snapshot_installed(machine);
         sampler
     }
 
     /// Called after the machine has installed a snapshot.
-    pub(crate) fn restored(&mut self, machine: &mut Machine) {
-        self.has_skipped = true;
+    pub(crate) fn on_snapshot_installed(&mut self, machine: &mut Machine) {
+        self.has_installed_snapshot = true;
         // The age of replayed ops is unknown. They produce no records, but still identify the blockers of waits.
-        machine.record_uses(u64::MAX);
+        machine.record_history(u64::MAX);
     }
 
     /// Returns the uses since the previous sample. Returns an empty span when a gap ends, and `None`
     /// while the member cannot tell when ops happened.
     pub(crate) fn sample(&mut self, machine: &mut Machine, role: ObservedRole, now_ms: u64) -> Option<Batch> {
-        let batch = if role == ObservedRole::Behind { None } else { self.take(machine, role, now_ms) };
+        let batch = if role == ObservedRole::Behind { None } else { self.take_batch(machine, role, now_ms) };
 
         // The machine has no clock, so the threshold for long uses is passed as a limit on the op at which they began.
         // The limit applies until the next sample, so it looks one interval ahead.
         let age_ms = self.threshold_ms.saturating_sub(SAMPLE_INTERVAL_MS);
-        let is_known = self.current_ms.is_some_and(|current_ms| now_ms < current_ms + age_ms);
-        machine.record_uses(if is_known { self.clock.last_op_by(now_ms.saturating_sub(age_ms)) } else { u64::MAX });
+        let is_known = self.up_to_date_ms.is_some_and(|current_ms| now_ms < current_ms + age_ms);
+        machine.record_history(if is_known { self.clock.last_op_by(now_ms.saturating_sub(age_ms)) } else { u64::MAX });
         batch
     }
 
     /// [`Sampler::sample`] for a member that is not behind. During a gap, it still takes the finished uses from the
     /// machine, but discards them.
-    fn take(&mut self, machine: &mut Machine, role: ObservedRole, now_ms: u64) -> Option<Batch> {
-        let (uses, dropped) = machine.take_uses();
+    fn take_batch(&mut self, machine: &mut Machine, role: ObservedRole, now_ms: u64) -> Option<Batch> {
+        let (uses, dropped) = machine.take_history_entries();
         let now = machine.moment();
         let offset_ms = offset_ms(now, now_ms);
         let unbroken = self.previous_without_gap(offset_ms, now_ms);
-        self.has_skipped = false;
+        self.has_installed_snapshot = false;
 
         // `settled_ms` is when the member starts recording. After a gap, a backup may still be executing old ops, so it
         // waits for `SETTLE_MS`. A primary does not need to wait, and neither does a backup at its first sample,
@@ -108,27 +113,32 @@ impl Sampler {
         let settled_ms = if role == ObservedRole::Primary || self.previous.is_none() {
             0
         } else if let Some(previous) = unbroken {
-            previous.settled_ms
+            previous.records_from_ms
         } else {
             now_ms + SETTLE_MS
         };
         // The offset is wall-clock time minus service time, so it falls while a backup executes old ops. Comparing with
         // its maximum also detects a fall that is spread over many samples.
         let greatest_offset_ms = unbroken.map_or(offset_ms, |previous| previous.offset_ms.max(offset_ms));
-        self.previous = Some(Previous { op: now.op, at_ms: now_ms, offset_ms: greatest_offset_ms, settled_ms });
+        self.previous = Some(PreviousSample {
+            op: now.op,
+            at_ms: now_ms,
+            offset_ms: greatest_offset_ms,
+            records_from_ms: settled_ms,
+        });
         if now_ms < settled_ms {
             return None;
         }
-        self.current_ms = Some(now_ms);
+        self.up_to_date_ms = Some(now_ms);
 
         match unbroken {
             // The member was also recording at the previous sample, so all ops since then are new.
-            Some(previous) if previous.at_ms >= previous.settled_ms => {
+            Some(previous) if previous.at_ms >= previous.records_from_ms => {
                 // The ops after `previous.op` get the time `now_ms`.
                 self.clock.advance(previous.op, now, now_ms);
                 let uses = uses.into_iter().filter_map(|ended| self.with_timestamps(ended, now_ms)).collect();
                 let segments = if now.op > previous.op { Some(self.clock.segments.clone()) } else { None };
-                Some(Batch { start_ms: previous.at_ms, end_ms: now_ms, uses, dropped, segments })
+                Some(Batch { start_ms: previous.at_ms, end_ms: now_ms, entries: uses, dropped, segments })
             }
             // A gap ends here. The times of its ops are unknown, so the clock skips them.
             _ => {
@@ -140,19 +150,19 @@ impl Sampler {
 
     /// Returns the previous sample, unless there has been a gap since. `offset_ms` is wall-clock time minus service
     /// time.
-    fn previous_without_gap(&self, offset_ms: i64, now_ms: u64) -> Option<Previous> {
+    fn previous_without_gap(&self, offset_ms: i64, now_ms: u64) -> Option<PreviousSample> {
         let previous = self.previous?;
         let was_clock_set_back = now_ms < previous.at_ms;
         let was_paused = now_ms.saturating_sub(previous.at_ms) > PAUSE_MAX_MS;
         let executes_old_ops = previous.offset_ms.saturating_sub(offset_ms) > GAIN_MAX_MS;
-        if was_clock_set_back || was_paused || executes_old_ops || self.has_skipped {
+        if was_clock_set_back || was_paused || executes_old_ops || self.has_installed_snapshot {
             return None;
         }
         Some(previous)
     }
 
     /// Fills in the timestamps. Returns `None` for a use that is too short to record.
-    fn with_timestamps(&self, mut one: Use, end_ms: u64) -> Option<Use> {
+    fn with_timestamps(&self, mut one: HistoryEntry, end_ms: u64) -> Option<HistoryEntry> {
         let (start_ms, is_estimated) = self.clock.time_of(one.start)?;
         let record = &mut one.record;
         record.start_ms = start_ms.min(end_ms);
@@ -171,12 +181,12 @@ impl Sampler {
         query: &HistoryQuery,
         after: Option<Resource>,
         selection: &Selection,
-    ) -> (Vec<Use>, Option<Resource>) {
-        let Some(end_ms) = self.current_ms else { return (Vec::new(), None) };
+    ) -> (Vec<HistoryEntry>, Option<Resource>) {
+        let Some(end_ms) = self.up_to_date_ms else { return (Vec::new(), None) };
         let wants = |kind, start: Moment| {
             self.clock.time_of(start).is_some_and(|(start_ms, _)| selection.wants(kind, start_ms, end_ms))
         };
-        let (uses, next) = machine.ongoing_uses(query, after, &wants);
+        let (uses, next) = machine.ongoing_history_entries(query, after, &wants);
         (uses.into_iter().filter_map(|one| self.with_timestamps(one, end_ms)).collect(), next)
     }
 }

@@ -32,7 +32,7 @@ pub(super) const OP_END: u64 = 1 << 53;
 pub struct Machine {
     pub(super) limits: Limits,
     /// The last op executed. Ops at or below it are not executed again.
-    pub(super) applied: u64,
+    pub(super) applied_op: u64,
     /// See `tokens.rs`. `None` until the offset is first raised.
     pub(super) token_offset: Option<u64>,
     pub(super) hash: RunningHash,
@@ -54,7 +54,7 @@ pub struct Machine {
     /// Not part of the replicated state.
     pub(super) effects: Effects,
     /// Progress of the incremental snapshot being written, if any.
-    pub(super) walk: Option<SnapshotCursor>,
+    pub(super) snapshot_cursor: Option<SnapshotCursor>,
     /// Not part of the replicated state.
     pub(super) statistics: Statistics,
     /// Not part of the replicated state.
@@ -70,8 +70,8 @@ impl Machine {
     }
 
     /// Number of the last executed op, including [`Machine::token_offset`]; 0 before the first.
-    pub fn applied(&self) -> u64 {
-        self.applied
+    pub fn applied_op(&self) -> u64 {
+        self.applied_op
     }
 
     /// The shortest lease of any session, which determines the tick interval. `None` if there are no sessions, unless
@@ -114,11 +114,11 @@ impl Machine {
     /// Whether the session has ended. Always false for an op number that has not been used yet, and always true for an
     /// op that did not open a session. Numbers are never reused, so once true, it stays true.
     pub fn has_ended(&self, session: SessionId) -> bool {
-        session.0 <= self.applied && !self.lives(session)
+        session.0 <= self.applied_op && !self.is_live(session)
     }
 
     /// Whether the session is live.
-    pub fn lives(&self, session: SessionId) -> bool {
+    pub fn is_live(&self, session: SessionId) -> bool {
         self.sessions.live(session).is_some()
     }
 
@@ -183,7 +183,7 @@ impl Machine {
             Op::BeginRun { run, owner, quota } => self.on_begin_run(run, &owner, quota, None),
             Op::EndRun(end) => Reply::Recorded(self.on_end_run(&end)),
             Op::Evict { session, now } => self.on_evict(session, if now { Evict::Now } else { Evict::WhenSafe }),
-            Op::SetParent(nesting) => Reply::Recorded(self.sessions.set_parent(self.applied, nesting)),
+            Op::SetParent(nesting) => Reply::Recorded(self.sessions.set_parent(self.applied_op, nesting)),
             Op::DeleteMarks { prefix, after } => Reply::DeletedMarks(self.on_delete_marks(&prefix, after.as_ref())),
             Op::DeleteMark { name, token } => Reply::DeletedMark(self.on_delete_mark(&name, token)),
             Op::Reservation { call, owner, quota } => Reply::Reservation(self.on_reservation(call, &owner, quota)),
@@ -220,9 +220,9 @@ impl Machine {
             return Reply::Busy(format!("{AT_MOST}{} sessions", self.limits.sessions));
         }
 
-        self.statistics.opened += 1;
-        let lease = self.sessions.open(self.applied, self.time, open, options, owner).lease;
-        Reply::Opened(Opened { session: SessionId(self.applied), lease_ms: lease_ms(lease) })
+        self.statistics.opened_sessions += 1;
+        let lease = self.sessions.open(self.applied_op, self.time, open, options, owner).lease;
+        Reply::Opened(Opened { session: SessionId(self.applied_op), lease_ms: lease_ms(lease) })
     }
 
     /// Whether one more session may be opened. The limit counts dead sessions awaiting recovery, which could lock out
@@ -242,14 +242,14 @@ impl Machine {
         self.advance_time(elapsed_us);
 
         let unclaimed = &mut self.permit_statistics.unclaimed_tickets;
-        let (expired, forced) = self.sessions.expire(self.applied, self.time, &mut self.statistics, unclaimed);
+        let (expired, forced) = self.sessions.expire(self.applied_op, self.time, &mut self.statistics, unclaimed);
         self.free_forced(forced);
         self.queue_due_recoveries();
 
         let mut gone = Vec::new();
         let mut forced = BTreeSet::new();
         for &(session, floor) in keep_alives {
-            let is_renewed = self.sessions.renew(self.applied, session, floor, self.time);
+            let is_renewed = self.sessions.renew(self.applied_op, session, floor, self.time);
             if !is_renewed {
                 gone.push(session);
             } else if self.has_forced_release_to_confirm(session) {
@@ -271,13 +271,25 @@ impl Machine {
 
     /// The lock table, and the other parts of the machine that change with it in the current op.
     pub(super) fn table_and_context(&mut self) -> (&mut Table, OpContext<'_>) {
-        let Machine { table, sessions, effects, statistics, applied, time, .. } = self;
+        let Machine { table, sessions, effects, statistics, applied_op: applied, time, .. } = self;
         let op = *applied;
         let now_us = time.0;
         let own = None;
         let sets = BTreeSet::new();
         let granted = Vec::new();
-        (table, OpContext { sessions, effects, statistics, op, now_us, own, sets, granted })
+        (
+            table,
+            OpContext {
+                sessions,
+                effects,
+                statistics,
+                op,
+                now_us,
+                own_acquire: own,
+                sets_to_check: sets,
+                unreported_grants: granted,
+            },
+        )
     }
 }
 
@@ -285,10 +297,10 @@ impl StateMachine for Machine {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
         let op = op.saturating_add(self.token_offset());
         assert!(op < OP_END, "op {op} is not below 2^53");
-        if op <= self.applied {
+        if op <= self.applied_op {
             return Reply::Replayed.encode();
         }
-        self.applied = op;
+        self.applied_op = op;
         let reply = match Op::decode(command) {
             Ok(op) => self.execute_op(op).encode(),
             Err(_) => Reply::Malformed.encode(),

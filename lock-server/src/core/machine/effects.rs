@@ -115,9 +115,9 @@ impl From<Revoke> for Notice {
 pub(super) struct Effects {
     serving: bool,
     pending: Vec<Effect>,
-    has_lost: bool,
+    has_lost_effects: bool,
     /// The locks that each session must give up or downgrade, excluding widely held ones. No set is empty.
-    pub(super) asked: BTreeMap<SessionId, BTreeSet<LockName>>,
+    pub(super) revokes: BTreeMap<SessionId, BTreeSet<LockName>>,
     /// Widely held locks that have to be given up.
     widely_held: BTreeSet<LockName>,
     pub(super) watched: Watched<LockEvent>,
@@ -139,7 +139,7 @@ impl Effects {
             // The index only holds the name of such a lock, so its holders' entries are removed once.
             if !was_widely_held {
                 for &session in lock.holders.keys() {
-                    self.withdraw(session, name);
+                    self.withdraw_revoke(session, name);
                 }
             }
             // All its grants are shared, so a demand to downgrade does not affect them.
@@ -174,9 +174,9 @@ impl Effects {
         match lock.demand().target(grant.mode()) {
             Some(target) => {
                 let token = grant.token();
-                self.revoke(Revoke { session: grant.session, name: name.clone(), token, target }, is_told);
+                self.add_revoke(Revoke { session: grant.session, name: name.clone(), token, target }, is_told);
             }
-            None => self.withdraw(grant.session, name),
+            None => self.withdraw_revoke(grant.session, name),
         }
     }
 
@@ -200,20 +200,20 @@ impl Effects {
     }
 
     /// Adds a revoke to the index and reports it.
-    fn revoke(&mut self, revoke: Revoke, told_by_grant: bool) {
+    fn add_revoke(&mut self, revoke: Revoke, told_by_grant: bool) {
         step();
-        self.asked.entry(revoke.session).or_default().insert(revoke.name.clone());
+        self.revokes.entry(revoke.session).or_default().insert(revoke.name.clone());
         self.report(|| Effect::Revoke { revoke, told_by_grant });
     }
 
     /// Removes a revoke from the index. The client does not need to be told: a revoke identifies its grant, so a late
     /// one does no harm, and the revoker checks the index before repeating one.
-    pub(super) fn withdraw(&mut self, session: SessionId, name: &LockName) {
+    pub(super) fn withdraw_revoke(&mut self, session: SessionId, name: &LockName) {
         step();
-        let Some(names) = self.asked.get_mut(&session) else { return };
+        let Some(names) = self.revokes.get_mut(&session) else { return };
         names.remove(name);
         if names.is_empty() {
-            self.asked.remove(&session);
+            self.revokes.remove(&session);
         }
     }
 
@@ -230,7 +230,7 @@ impl Effects {
         if self.pending.len() < PENDING_MAX || is_grant {
             self.pending.push(effect);
         } else {
-            self.has_lost = true;
+            self.has_lost_effects = true;
         }
     }
 }
@@ -243,13 +243,13 @@ impl Machine {
         self.effects.pending = Vec::new();
         self.effects.watched = Watched::default();
         self.effects.watched_permits = Watched::default();
-        self.effects.has_lost = false;
+        self.effects.has_lost_effects = false;
     }
 
     /// Returns the effects of the ops since the last call, in order. Empty unless this member is the active primary.
     pub fn take_effects(&mut self) -> Vec<Effect> {
-        if self.effects.has_lost {
-            self.effects.has_lost = false;
+        if self.effects.has_lost_effects {
+            self.effects.has_lost_effects = false;
             self.effects.pending.push(Effect::Lost);
         }
 
@@ -283,7 +283,7 @@ impl Machine {
     fn revokes_by_session(&self, after: Option<&(SessionId, LockName)>) -> impl Iterator<Item = Revoke> {
         let first = after.map_or(SessionId(0), |(session, _)| *session);
         // Skip dead sessions entirely, because each can have a million names until it is swept.
-        let asked = self.effects.asked.range(first..).filter(|(session, _)| self.sessions.live(**session).is_some());
+        let asked = self.effects.revokes.range(first..).filter(|(session, _)| self.sessions.live(**session).is_some());
         asked.flat_map(move |(&session, names)| {
             let last = after.filter(|(last, _)| *last == session).map(|(_, name)| name);
             names.range::<LockName, _>(range_after(last)).filter_map(move |name| self.revoke_of(session, name))
@@ -305,7 +305,7 @@ impl Machine {
     /// Up to `limit` of one session's revokes, sorted by name and starting after `after`.
     pub(crate) fn revokes_after(&self, session: SessionId, after: Option<&LockName>, limit: usize) -> Vec<Revoke> {
         let Some(entry) = self.sessions.live(session) else { return Vec::new() };
-        let asked = self.effects.asked.get(&session).into_iter();
+        let asked = self.effects.revokes.get(&session).into_iter();
         let asked = asked.flat_map(|names| names.range::<LockName, _>(range_after(after))).take(limit);
         let widely_held = entry.held.intersection(&self.effects.widely_held);
         let widely_held = widely_held.filter(|name| Some(*name) > after).take(limit);

@@ -52,14 +52,14 @@ impl Machine {
             return Reply::Evicted { answer: Evicted::NotFound, more: false };
         };
         entry.is_evicted = true;
-        entry.changed = self.applied;
+        entry.last_changed_op = self.applied_op;
 
         // Waiting for the lease to expire protects a client that still relies on what it holds. A parking session has
         // no client.
         let permits = self.semaphores.of_session(session).map_or(0, |owned| owned.counts.held);
         let holds_nothing = entry.held.is_empty() && permits == 0 && !is_recovering;
         if now || holds_nothing || entry.is_parking {
-            self.statistics.forced += entry.held.len() as u64;
+            self.statistics.forced_grants += entry.held.len() as u64;
             // `Abandoned` acts like an expiry, so a lock delay or a required recovery still applies.
             self.end_now(session, Ending::Abandoned);
             return Reply::Evicted { answer: Evicted::Ended, more: false };

@@ -44,7 +44,7 @@ pub(super) const AWAITING_DELAY_REASON: &str =
 
 /// A grant that an operator has forcibly released, and whose holder has not confirmed that yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Forced {
+pub(super) struct UnconfirmedGrant {
     pub(super) token: FencingToken,
     pub(super) mode: Mode,
     /// Request number of the acquire, or of the release that carried the requeue.
@@ -70,9 +70,9 @@ impl BlockedLocks {
 
 impl Sessions {
     /// Records that a live session's grant was forcibly released.
-    pub(super) fn force(&mut self, op: u64, id: SessionId, name: LockName, forced: Forced) {
+    pub(super) fn force(&mut self, op: u64, id: SessionId, name: LockName, forced: UnconfirmedGrant) {
         let Some(session) = self.get_mut(id) else { return };
-        session.changed = op;
+        session.last_changed_op = op;
         session.forced.insert(name.clone(), forced);
         debug_assert!(session.forced.len() <= FORCED_MAX, "L23: one answer cannot report all forced grants of {id}");
         if let Some(until_us) = forced.blocked_until_us {
@@ -83,7 +83,7 @@ impl Sessions {
     /// Unblocks a lock. Returns whether it was blocked.
     fn unblock(&mut self, op: u64, id: SessionId, name: &LockName) -> bool {
         let Some(session) = self.get_mut(id) else { return false };
-        session.changed = op;
+        session.last_changed_op = op;
         let Some(forced) = session.forced.get_mut(name) else { return false };
         let Some(until_us) = forced.blocked_until_us.take() else { return false };
         self.blocked.remove(until_us, id, name)
@@ -91,7 +91,7 @@ impl Sessions {
 
     /// Records that the session has confirmed a forced grant. Returns the grant, or `None` if there
     /// was nothing to confirm.
-    pub(super) fn confirm(&mut self, id: SessionId, name: &LockName) -> Option<Forced> {
+    pub(super) fn confirm(&mut self, id: SessionId, name: &LockName) -> Option<UnconfirmedGrant> {
         let forced = self.get_mut(id)?.forced.remove(name)?;
         if let Some(until_us) = forced.blocked_until_us {
             self.blocked.remove(until_us, id, name);
@@ -172,7 +172,7 @@ impl Machine {
     /// count, because a sweep frees them.
     fn live_grants(&self, name: &LockName, token: FencingToken) -> Vec<Grant> {
         let Some(lock) = self.table.get(name) else { return Vec::new() };
-        lock.holders().filter(|grant| grant.token() == token && self.lives(grant.session)).copied().collect()
+        lock.holders().filter(|grant| grant.token() == token && self.is_live(grant.session)).copied().collect()
     }
 
     fn is_at_forced_limit(&self, session: SessionId) -> bool {
@@ -183,7 +183,7 @@ impl Machine {
     pub(super) fn on_force_retained(&mut self, name: &LockName, token: FencingToken) -> Reply {
         let Some(session) = self.retaining_session(name, token) else { return Reply::Forced(Vec::new()) };
         self.effects.history.force(Resource::Lock(name.clone()), session, token, token.0);
-        self.statistics.forced += 1;
+        self.statistics.forced_grants += 1;
         self.release_lock(session, name);
 
         // Once its last lock is gone, the dead session has nothing left to recover or delay, so it is removed.
@@ -191,7 +191,7 @@ impl Machine {
             && entry.is_swept()
             && entry.held.is_empty()
         {
-            self.sessions.free(self.applied, session);
+            self.sessions.end_retention(self.applied_op, session);
             self.clean_up(session, SWEEP_MAX_STEPS);
         }
         Reply::Forced(vec![ForcedGrant { session, withheld_ms: None }])
@@ -209,15 +209,15 @@ impl Machine {
         let session = grant.session;
         let token = grant.token();
         let blocked_until_us = self.sessions.live(session).map(|entry| self.time.expiry_after_open(entry.lease));
-        let forced = Forced { token, mode: grant.mode(), acquire: grant.acquire, blocked_until_us };
-        self.statistics.forced += 1;
+        let forced = UnconfirmedGrant { token, mode: grant.mode(), acquire: grant.acquire, blocked_until_us };
+        self.statistics.forced_grants += 1;
         self.effects.history.force(Resource::Lock(name.clone()), session, token, token.0);
-        self.sessions.force(self.applied, session, name.clone(), forced);
+        self.sessions.force(self.applied_op, session, name.clone(), forced);
         self.effects.report(|| Effect::Forced { session, name: name.clone(), token });
     }
 
     /// This session's forcibly released, unconfirmed grant of this lock.
-    pub(super) fn forced(&self, session: SessionId, name: &LockName) -> Option<Forced> {
+    pub(super) fn forced(&self, session: SessionId, name: &LockName) -> Option<UnconfirmedGrant> {
         self.sessions.live(session)?.forced.get(name).copied()
     }
 
@@ -247,7 +247,7 @@ impl Machine {
 
     /// Frees the lock if it is blocked. The session still has to confirm.
     fn free_blocked(&mut self, session: SessionId, name: &LockName) {
-        if self.sessions.unblock(self.applied, session, name) {
+        if self.sessions.unblock(self.applied_op, session, name) {
             self.release_lock(session, name);
         }
     }

@@ -46,7 +46,7 @@ impl Machine {
     /// property of the replicated state, so it holds for whichever member becomes primary first, and never for a
     /// restored cluster.
     pub(crate) fn first_op_of_view(&self, wants_clock_tokens: bool, majority_time_us: u64) -> Option<Op> {
-        let is_new = self.applied == 0;
+        let is_new = self.applied_op == 0;
         let follows_clock = self.has_clock_tokens() || (is_new && wants_clock_tokens);
         let floor = follows_clock.then_some(majority_time_us);
         if self.needed_revision() < RESERVATIONS {

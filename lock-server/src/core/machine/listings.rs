@@ -57,10 +57,10 @@ pub(super) fn page<T>(mut entries: impl Iterator<Item = T>, texts: fn(&T) -> [&s
 
 /// A page of waits under construction.
 #[derive(Default)]
-struct Waits {
+struct WaitsPage {
     queues: Vec<WaitQueue>,
-    filled: PageUsage,
-    looked_at: usize,
+    usage: PageUsage,
+    scanned_count: usize,
 }
 
 /// The part of a lock or semaphore that earlier pages have not listed. Its holders come before its waiters.
@@ -80,7 +80,7 @@ fn unlisted_part(name: &LockName, after: Option<&WaitsPosition>) -> Unlisted {
     }
 }
 
-impl Waits {
+impl WaitsPage {
     /// Adds the holders and then the waiters of one lock or semaphore, each given with its sort key. If the page fills
     /// up, breaks with the position of the last entry, after which the next page begins.
     fn add(
@@ -95,7 +95,7 @@ impl Waits {
         let holders = holders.map(|entry| (false, entry));
         let waiters = waiters.map(|entry| (true, entry));
         for (is_waiter, (key, party)) in holders.chain(waiters) {
-            let is_full = self.filled.add([queue.resource.name().as_str(), &party.client, &party.host]);
+            let is_full = self.usage.add([queue.resource.name().as_str(), &party.client, &party.host]);
             if is_waiter {
                 queue.waiters.push(party);
             } else {
@@ -116,8 +116,8 @@ impl Waits {
 
     /// Counts a lock or semaphore as done. Breaks if the page has examined enough of them.
     fn count_scanned(&mut self, resource: impl FnOnce() -> Resource) -> ControlFlow<WaitsPosition> {
-        self.looked_at += 1;
-        if self.looked_at < SCANNED_MAX {
+        self.scanned_count += 1;
+        if self.scanned_count < SCANNED_MAX {
             return ControlFlow::Continue(());
         }
         // This position is past all waiters, so the next page does not list this resource again.
@@ -131,7 +131,7 @@ impl Machine {
         match listing {
             Listing::Permits { prefix, after, .. } => self.list_permits(prefix, after.as_ref()),
             Listing::Marks { prefix, after } => {
-                let marks = self.marks.after(prefix, after.as_ref()).filter_map(|stored| stored.done().cloned());
+                let marks = self.marks.after(prefix, after.as_ref()).filter_map(|stored| stored.done_mark().cloned());
                 let (marks, more) = page(marks, |mark| [mark.name.as_str(), &mark.client, &mark.host]);
                 Listed::Marks { marks, more }
             }
@@ -141,7 +141,7 @@ impl Machine {
                 Listed::Sessions { sessions, more }
             }
             Listing::Waits { prefix, after } => {
-                let mut waits = Waits::default();
+                let mut waits = WaitsPage::default();
                 let next = self.list_waits(prefix, after.as_ref(), &mut waits).break_value();
                 Listed::Waits { queues: waits.queues, next }
             }
@@ -186,7 +186,7 @@ impl Machine {
     pub fn nestings(&self, after: Option<SessionId>) -> Page<Nesting> {
         let all =
             self.sessions.after(after).filter_map(|(session, entry)| Some(Nesting { session, parent: entry.parent? }));
-        let live = all.filter(|nesting| self.lives(nesting.session) && self.lives(nesting.parent));
+        let live = all.filter(|nesting| self.is_live(nesting.session) && self.is_live(nesting.parent));
         let (entries, more) = page(live, |_| [""; 3]);
         Page { entries, more }
     }
@@ -205,7 +205,7 @@ impl Machine {
         });
         let permits = tokens.filter_map(|token| Some(self.permit_entry(*token, self.semaphores.permits.get(token)?)));
         let (permits, more) = page(permits, |permit| [permit.name.as_str(), &permit.client, &permit.host]);
-        Listed::Permits { op: self.applied, permits, more, position: None }
+        Listed::Permits { op: self.applied_op, permits, more, position: None }
     }
 
     fn session_entry(&self, id: SessionId, session: &Session) -> SessionEntry {
@@ -232,7 +232,12 @@ impl Machine {
 
     /// Fills a page with the locks, and then the semaphores, that have this prefix and a waiter. `after` is where the
     /// previous page ended. Breaks with the end of this page, unless the listing is complete.
-    fn list_waits(&self, prefix: &str, after: Option<&WaitsPosition>, waits: &mut Waits) -> ControlFlow<WaitsPosition> {
+    fn list_waits(
+        &self,
+        prefix: &str,
+        after: Option<&WaitsPosition>,
+        waits: &mut WaitsPage,
+    ) -> ControlFlow<WaitsPosition> {
         let are_locks_listed = after.is_some_and(|after| matches!(after.resource, Resource::Semaphore(_)));
         if are_locks_listed {
             return self.list_semaphore_waits(prefix, after, waits);
@@ -246,7 +251,7 @@ impl Machine {
         &self,
         prefix: &str,
         after: Option<&WaitsPosition>,
-        waits: &mut Waits,
+        waits: &mut WaitsPage,
     ) -> ControlFlow<WaitsPosition> {
         // The previous page may have ended in the middle of a lock, so that lock is read again.
         let from = after.map_or(Unbounded, |after| Bound::Included(after.resource.name()));
@@ -268,7 +273,7 @@ impl Machine {
         &self,
         prefix: &str,
         after: Option<&WaitsPosition>,
-        waits: &mut Waits,
+        waits: &mut WaitsPage,
     ) -> ControlFlow<WaitsPosition> {
         for (name, semaphore) in self.semaphores_from(prefix, after.map(|after| after.resource.name())) {
             if !semaphore.waiters.is_empty() {
@@ -284,7 +289,7 @@ impl Machine {
         name: &LockName,
         lock: &FullLock,
         rest: Unlisted,
-        waits: &mut Waits,
+        waits: &mut WaitsPage,
     ) -> ControlFlow<WaitsPosition> {
         let holders =
             rest.holders_from.into_iter().flat_map(|start| lock.holders.range((start.map(SessionId), Unbounded)));
@@ -305,7 +310,7 @@ impl Machine {
         name: &LockName,
         semaphore: &Semaphore,
         rest: Unlisted,
-        waits: &mut Waits,
+        waits: &mut WaitsPage,
     ) -> ControlFlow<WaitsPosition> {
         let party = |token: &FencingToken| {
             let permit = self.semaphores.permits.get(token)?;

@@ -25,7 +25,7 @@ pub(super) struct Grant {
     pub(super) since_us: u64,
     /// Fencing token and mode, packed as token * 2, plus 1 if exclusive. Tokens are op numbers, at least 1 and below
     /// 2^53.
-    bits: NonZeroU64,
+    token_and_mode: NonZeroU64,
 }
 
 impl Grant {
@@ -38,15 +38,15 @@ impl Grant {
     ) -> Self {
         let bits = token.0 << 1 | u64::from(mode == Mode::Exclusive);
         let bits = NonZeroU64::new(bits).filter(|_| token.0 != 0 && token.0 >> 63 == 0);
-        Grant { session, acquire, since_us, bits: bits.expect("tokens are op numbers: from 1 to below 2^53") }
+        Grant { session, acquire, since_us, token_and_mode: bits.expect("tokens are op numbers: from 1 to below 2^53") }
     }
 
     pub(super) fn token(&self) -> FencingToken {
-        FencingToken(self.bits.get() >> 1)
+        FencingToken(self.token_and_mode.get() >> 1)
     }
 
     pub(super) fn mode(&self) -> Mode {
-        if self.bits.get() & 1 == 1 { Mode::Exclusive } else { Mode::Shared }
+        if self.token_and_mode.get() & 1 == 1 { Mode::Exclusive } else { Mode::Shared }
     }
 
     /// The same grant in shared mode.
@@ -76,7 +76,7 @@ pub(super) struct FullLock {
     /// What the holders have published.
     pub(super) values: BTreeMap<SessionId, GrantValue>,
     /// The op that last changed this lock.
-    pub(super) changed: u64,
+    pub(super) last_changed_op: u64,
 }
 
 /// What a lock's queue demands of its holders. If there is an exclusive waiter anywhere in the queue, all holders have
@@ -96,7 +96,7 @@ pub(super) enum Demand {
 pub(super) struct LockBefore {
     pub(super) demand: Demand,
     /// See [`FullLock::shared_unblocked_up_to`].
-    pub(super) open_to: u64,
+    pub(super) shared_unblocked_up_to: u64,
     pub(super) holders: usize,
 }
 
@@ -148,7 +148,7 @@ impl Lock {
     pub(super) fn last_changed(&self) -> u64 {
         match self {
             Lock::Simple(grant) => grant.token().0,
-            Lock::Full(full) => full.changed,
+            Lock::Full(full) => full.last_changed_op,
         }
     }
 
@@ -162,7 +162,7 @@ impl Lock {
     pub(super) fn before_change(&self) -> LockBefore {
         match self {
             // Without waiters, the value of `shared_unblocked_up_to` does not matter.
-            Lock::Simple(_) => LockBefore { demand: Demand::Nothing, open_to: 0, holders: 1 },
+            Lock::Simple(_) => LockBefore { demand: Demand::Nothing, shared_unblocked_up_to: 0, holders: 1 },
             Lock::Full(full) => full.before_change(),
         }
     }
@@ -181,14 +181,14 @@ impl Lock {
     }
 
     /// Converts the lock to the long form if necessary, and returns it for `op` to modify.
-    pub(super) fn full(&mut self, op: u64) -> &mut FullLock {
+    pub(super) fn make_full(&mut self, op: u64) -> &mut FullLock {
         if let Lock::Simple(grant) = *self {
             let holders = BTreeMap::from([(grant.session, grant)]);
             *self = Lock::Full(Box::new(FullLock { holders, ..FullLock::unheld(op) }));
         }
         match self {
             Lock::Full(full) => {
-                full.changed = op;
+                full.last_changed_op = op;
                 full
             }
             Lock::Simple(_) => unreachable!("changed to the long form above"),
@@ -205,7 +205,7 @@ impl Lock {
 
         // The short form has no field for the last change, which snapshots need, so the token has to stand in for it.
         if let Some(&grant) = full.holders.values().next()
-            && grant.token().0 == full.changed
+            && grant.token().0 == full.last_changed_op
         {
             *self = Lock::Simple(grant);
         }
@@ -224,7 +224,7 @@ impl Lock {
 impl FullLock {
     /// A lock with no holders or waiters.
     pub(super) fn unheld(op: u64) -> FullLock {
-        FullLock { holders: BTreeMap::new(), queue: Queue::default(), values: BTreeMap::new(), changed: op }
+        FullLock { holders: BTreeMap::new(), queue: Queue::default(), values: BTreeMap::new(), last_changed_op: op }
     }
 
     /// Whether another session could hold the lock in this mode alongside the current holders, ignoring the queue.
@@ -234,7 +234,11 @@ impl FullLock {
     }
 
     pub(super) fn before_change(&self) -> LockBefore {
-        LockBefore { demand: self.demand(), open_to: self.shared_unblocked_up_to(), holders: self.holders.len() }
+        LockBefore {
+            demand: self.demand(),
+            shared_unblocked_up_to: self.shared_unblocked_up_to(),
+            holders: self.holders.len(),
+        }
     }
 
     /// The place in the queue up to which this lock does not block shared waiters. 0 if it blocks
@@ -247,7 +251,7 @@ impl FullLock {
     /// before must be waiting for another lock, and is left out because there may be thousands of those. An exclusive
     /// set is only unblocked at the head of the queue.
     pub(super) fn unblocked_sets(&self, before: LockBefore) -> impl Iterator<Item = u64> {
-        let shared_sets = self.queue.sets(before.open_to..self.shared_unblocked_up_to());
+        let shared_sets = self.queue.sets(before.shared_unblocked_up_to..self.shared_unblocked_up_to());
         let exclusive_set = match self.queue.head() {
             Some((place, head)) if head.is_set && head.mode == Mode::Exclusive && self.holders.is_empty() => {
                 Some(place)

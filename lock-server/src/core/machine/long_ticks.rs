@@ -27,7 +27,7 @@ impl Machine {
         self.time.advance(elapsed_us, longest);
         let excess = self.sessions.iter().map(|(id, session)| (id, step_us(longest) - step_us(Some(session.lease))));
         for (session, excess_us) in excess.filter(|(_, excess_us)| *excess_us > 0).collect::<Vec<_>>() {
-            self.sessions.postpone(self.applied, session, excess_us);
+            self.sessions.postpone(self.applied_op, session, excess_us);
             self.postpone_blocked_permits(session, excess_us);
         }
     }

@@ -49,7 +49,7 @@ pub(super) struct StoredMark {
     /// Service time from which a sweep may remove it, in µs.
     expires_us: u64,
     /// The op that last changed it.
-    pub(super) changed: u64,
+    pub(super) last_changed_op: u64,
     #[serde(skip)]
     pub(super) run: Run,
 }
@@ -95,7 +95,7 @@ impl Marks {
 
 impl StoredMark {
     /// The mark of the latest period that counts as done.
-    pub(super) fn done(&self) -> Option<&Mark> {
+    pub(super) fn done_mark(&self) -> Option<&Mark> {
         match &self.run.done {
             DonePeriod::OfThisRun => Some(&self.mark),
             DonePeriod::Earlier(mark) => mark.as_deref(),
@@ -159,10 +159,10 @@ impl Machine {
 
         // The operator is told about a changed schedule, whether the attempt is rejected here or replaces the mark
         // below.
-        let is_schedule_changed = stored.done().is_some_and(|done| has_other_timetable(&run, stored, done.period));
+        let is_schedule_changed = stored.done_mark().is_some_and(|done| has_other_timetable(&run, stored, done.period));
 
         // Reject the period that is done, and any earlier one.
-        if let Some(done) = stored.done()
+        if let Some(done) = stored.done_mark()
             && !may_follow(&run, done, is_schedule_changed, time_ms)
         {
             let taken = Marked::Taken(done.clone());
@@ -210,7 +210,7 @@ impl Machine {
             return stored.expires_us;
         }
         // A scheduled job's mark never expires, so its periods count as if this op had marked them.
-        let of_done_period_us = stored.done().map_or(0, |done| self.expiry_us(done.period));
+        let of_done_period_us = stored.done_mark().map_or(0, |done| self.expiry_us(done.period));
         self.expiry_us(stored.mark.period).max(of_done_period_us)
     }
 
@@ -245,7 +245,7 @@ impl Machine {
         let before = self.remove_mark(&name);
         if let Some(before) = &before {
             debug_assert!(
-                before.done().is_none_or(|done| done.period.from_ms() < period.from_ms()),
+                before.done_mark().is_none_or(|done| done.period.from_ms() < period.from_ms()),
                 "L35: the mark of '{name}' does not advance"
             );
             // Only the old mark shows a missed start or an unreported end, so these faults are counted here.
@@ -258,7 +258,7 @@ impl Machine {
         let owner = self.sessions.owners.shared(first_owner.unwrap_or(owner));
         let done = if marks_on_success {
             // Until this run succeeds, the latest done period stays the same, so that a failed run can be retried.
-            let done_before = before.as_ref().and_then(StoredMark::done);
+            let done_before = before.as_ref().and_then(StoredMark::done_mark);
             DonePeriod::Earlier(done_before.cloned().map(Box::new))
         } else {
             DonePeriod::OfThisRun
@@ -272,12 +272,12 @@ impl Machine {
         self.sessions.entries.add(self.entries_per_mark());
         self.sessions.owners.change(&owner, |used| used.marks += 1);
         // With `marks_on_success`, `on_end_run` counts the mark when the run has succeeded.
-        self.permit_statistics.marked += u64::from(!marks_on_success);
+        self.permit_statistics.stored_marks += u64::from(!marks_on_success);
 
         let ClientIdentity { client, host, pid } = self.identity(session);
         let mark = Mark { name, period, started_ms, session, client, host, pid, token };
         let run = Run { owner, schedule: schedule.map(Box::new), reports_end, end: None, done };
-        let stored = StoredMark { mark, number, expires_us, changed: self.applied, run };
+        let stored = StoredMark { mark, number, expires_us, last_changed_op: self.applied_op, run };
         self.note_run(&stored);
         self.marks.insert(stored);
     }
@@ -285,7 +285,7 @@ impl Machine {
     /// Removes a job's mark if the token matches its done period or its latest run. Returns the matching mark.
     pub(super) fn on_delete_mark(&mut self, name: &LockName, token: FencingToken) -> Option<Mark> {
         let stored = self.marks.by_name.get(name)?;
-        let mark = match stored.done() {
+        let mark = match stored.done_mark() {
             Some(done) if done.token == token => done,
             _ => &stored.mark,
         };

@@ -141,7 +141,7 @@ impl Machine {
             {
                 parked.push((id, name.clone()));
             }
-            if session.part.is_some() {
+            if session.participation.is_some() {
                 with_part.push(id);
             }
         }

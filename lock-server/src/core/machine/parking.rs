@@ -85,9 +85,10 @@ impl Machine {
         let client = format!("parked for {}{SENDER_SEPARATOR}{}", duration_text(within_ms), sender.identity.client);
         let identity = ClientIdentity { client, ..sender.identity.clone() };
         let open = Open { nonce: digest, lease_ms: within_ms, identity };
-        let entry = Session { is_parking: true, ..Session::new(self.applied, self.time, open, sender.owner.clone()) };
+        let entry =
+            Session { is_parking: true, ..Session::new(self.applied_op, self.time, open, sender.owner.clone()) };
         // A session's id is the number of the op that opens it.
-        let parking = SessionId(self.applied);
+        let parking = SessionId(self.applied_op);
         self.sessions.insert(parking, entry);
         self.sessions.add_parked(parking, name.clone());
         self.replace_holder(name, session, parking, request.number);
@@ -184,7 +185,7 @@ impl Machine {
         let Entry::Occupied(mut entry) = table.locks.entry(name.clone()) else { panic!("'{name}' has no holder") };
         let shared_name = entry.key().clone();
         let before = entry.get().before_change();
-        let lock = entry.get_mut().full(context.op);
+        let lock = entry.get_mut().make_full(context.op);
         context.end_grant(lock, from, name);
         debug_assert!(lock.holders.is_empty(), "L40: '{name}' changes hands beside another holder");
 
@@ -196,7 +197,7 @@ impl Machine {
         context.statistics.granted_at_once += 1;
 
         // No waiter can get the lock here, but the revoke index has to track the new holder.
-        context.own = Some((to, acquire));
+        context.own_acquire = Some((to, acquire));
         pass_on(lock, name, &mut context, before, vec![grant]);
         let others_waiting = !lock.queue.is_empty();
         entry.get_mut().compact();
@@ -224,7 +225,7 @@ impl Machine {
     /// transfer, because a chain of transfers lets no waiter in.
     pub(crate) fn oldest_parked_wait(&self) -> Duration {
         let wanted =
-            self.effects.asked.iter().filter(|(id, _)| self.sessions.live(**id).is_some_and(Session::has_ticket));
+            self.effects.revokes.iter().filter(|(id, _)| self.sessions.live(**id).is_some_and(Session::has_ticket));
         let since_us = |name| Some(self.table.get(name)?.queue()?.head()?.1.since_us);
         let oldest_us = wanted.flat_map(|(_, names)| names).filter_map(since_us).min();
         Duration::from_millis(oldest_us.map_or(0, |since_us| self.time.ms_since(since_us)))

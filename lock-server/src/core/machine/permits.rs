@@ -37,7 +37,7 @@ pub(crate) struct PermitStatistics {
     /// Permits that were forcibly released, or whose session died without closing.
     pub(crate) lost: u64,
     /// Marks that were stored.
-    pub(crate) marked: u64,
+    pub(crate) stored_marks: u64,
     /// Runs that failed or were lost. An unreported loss is counted when the next run begins.
     pub(crate) failed_runs: u64,
     /// Runs that followed at least one missed scheduled start.
@@ -96,10 +96,10 @@ impl Machine {
             Some(slot) => (PermitState::Held { slot }, PermitChange::Granted),
             None => (PermitState::Waiting, PermitChange::Waiting),
         };
-        let token = FencingToken(self.applied);
+        let token = FencingToken(self.applied_op);
         let since_us = self.time.0;
-        let changed = self.applied;
-        let permit = Permit { name: name.clone(), session, acquire, size, state, since_us, changed };
+        let changed = self.applied_op;
+        let permit = Permit { name: name.clone(), session, acquire, size, state, since_us, last_changed_op: changed };
         self.report_permit(change, token, &permit);
         self.semaphores.insert(token, permit);
         slot.map_or(Outcome::Queued, |slot| Outcome::PermitGranted { token, slot })
@@ -127,7 +127,7 @@ impl Machine {
         let Some(permit) = self.semaphores.remove(token) else { return };
         self.sessions.refund(permit.session, PERMIT_ENTRIES);
         self.report_permit(PermitChange::Released, token, &permit);
-        let permit = Permit { session, since_us: self.time.0, changed: self.applied, ..permit };
+        let permit = Permit { session, since_us: self.time.0, last_changed_op: self.applied_op, ..permit };
         self.sessions.charge(session, PERMIT_ENTRIES);
         self.report_permit(PermitChange::Granted, token, &permit);
         self.semaphores.insert(token, permit);
@@ -174,8 +174,8 @@ impl Machine {
             self.permit_statistics.waits.record(self.time.0.saturating_sub(waiter.since_us));
             let state = PermitState::Held { slot };
             let since_us = self.time.0;
-            let changed = self.applied;
-            let permit = Permit { state, since_us, changed, ..waiter };
+            let changed = self.applied_op;
+            let permit = Permit { state, since_us, last_changed_op: changed, ..waiter };
             let notice = Notice::PermitGranted { acquire: permit.acquire, token, slot };
             self.effects.report(|| Effect::Permit { session, notice });
             self.report_permit(PermitChange::Granted, token, &permit);
@@ -190,7 +190,7 @@ impl Machine {
         let Some((permit, slot, lease)) = self.held_permit(&force.name, token) else {
             return Reply::Forced(Vec::new());
         };
-        let Permit { session, acquire, state, changed: granted_op, .. } = *permit;
+        let Permit { session, acquire, state, last_changed_op: granted_op, .. } = *permit;
 
         // A reservation is a session without a client, so it cannot confirm, and ends when its guaranteed validity runs
         // out (L42). For any other session, this call does nothing and returns `None`.
@@ -258,13 +258,13 @@ impl Machine {
     /// Returns the permit as it was before.
     pub(super) fn set_permit_state(&mut self, token: FencingToken, state: PermitState) -> Option<Permit> {
         let before = self.semaphores.remove(token)?;
-        self.semaphores.insert(token, Permit { state, changed: self.applied, ..before.clone() });
+        self.semaphores.insert(token, Permit { state, last_changed_op: self.applied_op, ..before.clone() });
         Some(before)
     }
 
     /// The notices for a live session's forced permits. Every keep-alive response must contain all of them.
     pub(super) fn forced_permit_notices(&self, session: SessionId) -> impl Iterator<Item = Notice> {
-        let owned = if self.lives(session) { self.semaphores.of_session(session) } else { None };
+        let owned = if self.is_live(session) { self.semaphores.of_session(session) } else { None };
         let forced = owned.into_iter().flat_map(|owned| &owned.forced);
         let forced = forced.filter_map(|token| self.semaphores.permits.get(token));
         forced.map(|permit| Notice::PermitForced { name: permit.name.clone(), acquire: permit.acquire })
@@ -294,7 +294,7 @@ impl Machine {
             _ => {}
         }
         if self.effects.watched_permits.covers(&permit.name) {
-            let event = PermitEvent { op: self.applied, change, permit: self.permit_entry(token, permit) };
+            let event = PermitEvent { op: self.applied_op, change, permit: self.permit_entry(token, permit) };
             self.effects.watched_permits.events.push(event);
         }
     }

@@ -36,28 +36,28 @@ use super::time::ServiceTime;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Recovery {
     /// The group's sessions up to this one have been tried in this round.
-    pub(super) tried: SessionId,
-    pub(super) turn: Assignee,
+    pub(super) last_tried: SessionId,
+    pub(super) assignee: Assignee,
 }
 
 /// Which session must perform the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Assignee {
     /// No session. If live sessions have declined, the next round begins at this service time, in µs.
-    Vacant { again_us: Option<u64> },
+    Vacant { next_round_us: Option<u64> },
     /// This session. Unless it reports progress, it loses the recovery at this service time, in µs.
     Assigned { to: SessionId, token: RecoveryToken, until_us: u64 },
 }
 
 impl Recovery {
     pub(super) fn new() -> Self {
-        Recovery { tried: SessionId(0), turn: Assignee::Vacant { again_us: None } }
+        Recovery { last_tried: SessionId(0), assignee: Assignee::Vacant { next_round_us: None } }
     }
 
     /// Service time at which the recovery is due to be reassigned, in µs.
     fn due_us(&self) -> Option<u64> {
-        match self.turn {
-            Assignee::Vacant { again_us } => again_us,
+        match self.assignee {
+            Assignee::Vacant { next_round_us: again_us } => again_us,
             Assignee::Assigned { until_us, .. } => Some(until_us),
         }
     }
@@ -95,14 +95,14 @@ struct Group {
 
 impl Recoveries {
     /// Called when a live session joins the group.
-    pub(super) fn joined(&mut self, group: &GroupName, id: SessionId) {
+    pub(super) fn on_joined(&mut self, group: &GroupName, id: SessionId) {
         let group = self.groups.entry(group.clone()).or_default();
         group.live.insert(id);
         self.pending.extend(group.vacant.iter().map(|&dead| (dead, AssignmentCause::Joined)));
     }
 
     /// Called when a session in the group dies. The recoveries that were assigned to it go to other sessions.
-    pub(super) fn left(&mut self, group: &GroupName, id: SessionId) {
+    pub(super) fn on_left(&mut self, group: &GroupName, id: SessionId) {
         if let Some(group) = self.groups.get_mut(group) {
             group.live.remove(&id);
         }
@@ -112,14 +112,14 @@ impl Recoveries {
     }
 
     /// Called when a session dies and must be recovered.
-    pub(super) fn died(&mut self, dead: SessionId) {
+    pub(super) fn on_died(&mut self, dead: SessionId) {
         self.pending.insert(dead, AssignmentCause::Vacated);
     }
 
     /// Inserts a recovery into all indexes.
-    pub(super) fn enter(&mut self, group: &GroupName, dead: SessionId, recovery: &Recovery) {
+    pub(super) fn add_to_indexes(&mut self, group: &GroupName, dead: SessionId, recovery: &Recovery) {
         self.due.extend(recovery.due_us().map(|due_us| (due_us, dead)));
-        match recovery.turn {
+        match recovery.assignee {
             Assignee::Assigned { to, .. } => {
                 self.tasks.entry(to).or_default().insert(dead);
             }
@@ -134,7 +134,7 @@ impl Recoveries {
         if let Some(due_us) = recovery.due_us() {
             self.due.remove(&(due_us, dead));
         }
-        if let Assignee::Assigned { to, .. } = recovery.turn
+        if let Assignee::Assigned { to, .. } = recovery.assignee
             && let Some(tasks) = self.tasks.get_mut(&to)
         {
             tasks.remove(&dead);
@@ -161,7 +161,7 @@ impl Recoveries {
 
     /// Whether the recovery is waiting for a live session even though the group has one.
     pub(super) fn is_needlessly_unassigned(&self, group: &GroupName, recovery: &Recovery) -> bool {
-        let is_vacant = matches!(recovery.turn, Assignee::Vacant { again_us: None });
+        let is_vacant = matches!(recovery.assignee, Assignee::Vacant { next_round_us: None });
         is_vacant && self.groups.get(group).is_some_and(|group| !group.live.is_empty())
     }
 
@@ -208,10 +208,10 @@ impl Sessions {
         let recovery = *recovery;
         self.recoveries.remove(&group, dead, &recovery);
         if let Some(next) = &next {
-            self.recoveries.enter(&group, dead, next);
+            self.recoveries.add_to_indexes(&group, dead, next);
         }
         let Some(session) = self.get_mut(dead) else { return };
-        session.changed = op;
+        session.last_changed_op = op;
         if let Some(retention) = &mut session.retention {
             retention.recovery = next;
         }
@@ -228,7 +228,7 @@ impl Machine {
         let Some((_, &recovery)) = self.sessions.get(dead).and_then(Session::recovery) else {
             return Reply::Recovery(RecoveryAnswer::NotAssigned);
         };
-        let Assignee::Assigned { to, token, .. } = recovery.turn else {
+        let Assignee::Assigned { to, token, .. } = recovery.assignee else {
             return Reply::Recovery(RecoveryAnswer::NotAssigned);
         };
         if report.session != to || report.token != token {
@@ -238,14 +238,14 @@ impl Machine {
         match report.step {
             RecoveryStep::Progress => {
                 let turn = Assignee::Assigned { to, token, until_us: self.recovery_deadline_us() };
-                self.sessions.set_recovery(self.applied, dead, Some(Recovery { turn, ..recovery }));
+                self.sessions.set_recovery(self.applied_op, dead, Some(Recovery { assignee: turn, ..recovery }));
             }
             RecoveryStep::Declined => {
                 self.sessions.recoveries.pending.insert(dead, AssignmentCause::Declined);
             }
             RecoveryStep::Recovered => {
-                self.sessions.set_recovery(self.applied, dead, None);
-                self.sessions.on_recovered(self.applied, dead, self.time);
+                self.sessions.set_recovery(self.applied_op, dead, None);
+                self.sessions.on_recovered(self.applied_op, dead, self.time);
                 self.clean_up(dead, SWEEP_MAX_STEPS);
             }
         }
@@ -277,22 +277,25 @@ impl Machine {
     fn assign_one(&mut self, dead: SessionId, cause: AssignmentCause) {
         let Some((group, recovery)) = self.sessions.get(dead).and_then(Session::recovery) else { return };
         let group = group.clone();
-        let tried = recovery.tried;
+        let tried = recovery.last_tried;
         let again_us = self.recovery_deadline_us();
         let recoveries = &self.sessions.recoveries;
         let next = match self.sessions.next_recoverer(&group, tried, cause) {
             Some(to) => {
-                let token = RecoveryToken(self.applied);
-                Recovery { tried: to, turn: Assignee::Assigned { to, token, until_us: again_us } }
+                let token = RecoveryToken(self.applied_op);
+                Recovery { last_tried: to, assignee: Assignee::Assigned { to, token, until_us: again_us } }
             }
             // All eligible sessions have been tried. The cause cannot be a new session, because that one would be next.
             None => {
                 let is_empty = recoveries.groups.get(&group).is_none_or(|group| group.live.is_empty());
-                Recovery { tried, turn: Assignee::Vacant { again_us: (!is_empty).then_some(again_us) } }
+                Recovery {
+                    last_tried: tried,
+                    assignee: Assignee::Vacant { next_round_us: (!is_empty).then_some(again_us) },
+                }
             }
         };
-        self.sessions.set_recovery(self.applied, dead, Some(next));
-        if let Assignee::Assigned { to, .. } = next.turn
+        self.sessions.set_recovery(self.applied_op, dead, Some(next));
+        if let Assignee::Assigned { to, .. } = next.assignee
             && let Some(dead) = self.dead_session(dead)
         {
             self.effects.report(|| Effect::Recover { session: to, dead });
@@ -310,14 +313,14 @@ impl Machine {
     fn dead_session(&self, dead: SessionId) -> Option<DeadSession> {
         let session = self.sessions.get(dead)?;
         let (group, recovery) = session.recovery()?;
-        let Assignee::Assigned { token, .. } = recovery.turn else { return None };
+        let Assignee::Assigned { token, .. } = recovery.assignee else { return None };
         Some(DeadSession { session: dead, token, group: group.clone(), identity: session.identity.clone() })
     }
 
     /// The state of a dead session's recovery, for display.
-    pub(super) fn recovering(&self, session: &Session) -> Option<PendingRecovery> {
+    pub(super) fn pending_recovery(&self, session: &Session) -> Option<PendingRecovery> {
         let (group, recovery) = session.recovery()?;
-        let by = match recovery.turn {
+        let by = match recovery.assignee {
             Assignee::Vacant { .. } => None,
             Assignee::Assigned { to, token, until_us } => {
                 let patience_ms = ServiceTime(until_us).ms_since(self.time.0);

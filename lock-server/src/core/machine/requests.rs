@@ -15,7 +15,7 @@ use super::Machine;
 use super::limits::{Limits, PLACE_ENTRIES, WINDOW_WHEN_FULL, acquire_cost};
 use super::lock::Grant;
 use super::table::{Acquired, Relation};
-use super::window::{Admission, Done};
+use super::window::{Admission, RequestRecord};
 
 impl Machine {
     /// `quota` is the maximum number of lock entries for the session's owner.
@@ -40,7 +40,7 @@ impl Machine {
         request: &Request,
         execute: impl FnOnce(&mut Self, &Request) -> Outcome,
     ) -> Outcome {
-        self.sessions.advance_request_floor(self.applied, session, floor);
+        self.sessions.advance_request_floor(self.applied_op, session, floor);
         let window = self.window();
         let Some(entry) = self.sessions.live(session).filter(|entry| !entry.is_evicted && !entry.is_parking) else {
             return Outcome::SessionGone;
@@ -48,7 +48,9 @@ impl Machine {
         match entry.window.admit(request.number, window) {
             Admission::BelowFloor => self.answer_below_floor(session, request),
             Admission::BeyondWindow => limit_reached("request numbers above the session's floor", window),
-            Admission::Repeated(Done::CancelledAhead) => self.answer_already_cancelled(session, request, execute),
+            Admission::Repeated(RequestRecord::CancelledInAdvance) => {
+                self.answer_already_cancelled(session, request, execute)
+            }
             Admission::Repeated(done) => self.answer_duplicate(session, request, done),
             Admission::New => {
                 let outcome = execute(self, request);
@@ -95,11 +97,11 @@ impl Machine {
     fn record(&mut self, session: SessionId, request: &Request, outcome: &Outcome) {
         let done = match (&request.command, outcome) {
             (Command::Acquire { .. } | Command::AcquireAll { .. }, Outcome::Granted { .. } | Outcome::Queued) => {
-                Done::Acquire
+                RequestRecord::Acquire
             }
-            (Command::AcquirePermit { .. }, Outcome::PermitGranted { .. } | Outcome::Queued) => Done::Acquire,
-            (Command::Release { .. }, Outcome::Released { requeued: Some(_) }) => Done::Requeue,
-            _ => Done::Outcome(outcome.clone()),
+            (Command::AcquirePermit { .. }, Outcome::PermitGranted { .. } | Outcome::Queued) => RequestRecord::Acquire,
+            (Command::Release { .. }, Outcome::Released { requeued: Some(_) }) => RequestRecord::Requeue,
+            _ => RequestRecord::Outcome(outcome.clone()),
         };
         self.sessions.record(session, request.number, done);
     }
@@ -115,15 +117,15 @@ impl Machine {
 
     /// Answers a repeated request. The current outcome of an acquire or requeue comes from the lock's entry. To repeat
     /// a requeue, a waiting client can send an acquire with the release's request number.
-    fn answer_duplicate(&self, session: SessionId, request: &Request, done: Done) -> Outcome {
+    fn answer_duplicate(&self, session: SessionId, request: &Request, done: RequestRecord) -> Outcome {
         let place = self.acquire_status(session, request);
         let is_acquire = matches!(request.command, Command::Acquire { .. });
         match done {
-            Done::Outcome(outcome) => outcome,
+            RequestRecord::Outcome(outcome) => outcome,
             _ if request.command.is_for_permit() => {
                 self.permit_outcome(session, request.number).unwrap_or(Outcome::Gone)
             }
-            Done::Requeue if !is_acquire => Outcome::Released { requeued: place },
+            RequestRecord::Requeue if !is_acquire => Outcome::Released { requeued: place },
             _ => place.map_or(Outcome::Gone, Outcome::from),
         }
     }
@@ -398,7 +400,7 @@ impl Machine {
         if let Some(entry) = self.sessions.live(session)
             && entry.window.admit(acquire, window) == Admission::New
         {
-            self.sessions.record(session, acquire, Done::CancelledAhead);
+            self.sessions.record(session, acquire, RequestRecord::CancelledInAdvance);
         }
         Outcome::Cancelled
     }

@@ -49,18 +49,26 @@ impl Machine {
 
     /// Like [`Machine::restored`], from the old cluster's machine.
     pub(crate) fn into_restored(mut self, op: u64, longest_lease: Duration) -> Result<Machine, String> {
-        if op < self.applied || op >= OP_END {
+        if op < self.applied_op || op >= OP_END {
             return Err(format!(
                 "it cannot begin after op {op}: the backup is of op {}, and the last is {OP_END}",
-                self.applied
+                self.applied_op
             ));
         }
         let opens_from_us =
             self.time.expiry_after_renewal(self.longest_possible_validity().max(longest_lease).min(WAIT_MAX));
         let marks = std::mem::take(&mut self.marks);
         let Machine { limits, hash, time, has_teams_enabled, .. } = self;
-        let mut new =
-            Machine { limits, hash, time, marks, has_teams_enabled, applied: op, opens_from_us, ..Machine::default() };
+        let mut new = Machine {
+            limits,
+            hash,
+            time,
+            marks,
+            has_teams_enabled,
+            applied_op: op,
+            opens_from_us,
+            ..Machine::default()
+        };
         new.recount_usage();
         if has_teams_enabled || new.mark_count() > 0 {
             new.enable_permits();
@@ -85,7 +93,7 @@ impl Machine {
     /// Adopts every mark from another history that shows its job as done until a later time, and returns how many.
     /// Quota usage is then wrong until [`Machine::into_restored`] recounts it.
     pub(crate) fn adopt_marks(&mut self, other: &Machine) -> usize {
-        let done_until_ms = |stored: &StoredMark| stored.done().map(|mark| mark.period.until_ms());
+        let done_until_ms = |stored: &StoredMark| stored.done_mark().map(|mark| mark.period.until_ms());
         let mut count = 0;
         for (name, stored) in other.marks.by_name.iter() {
             if done_until_ms(stored) > self.marks.by_name.get(name).and_then(done_until_ms) {

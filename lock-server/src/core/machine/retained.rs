@@ -35,13 +35,13 @@ pub(super) struct Retention {
     pub(super) until_us: u64,
     /// The recovery that has to be done first; `None` if none is required or it is done.
     pub(super) recovery: Option<Recovery>,
-    pub(super) swept: Swept,
+    pub(super) sweep_progress: SweepProgress,
 }
 
 /// How far the sweep has got through the names that a dead session holds. It frees shared locks and skips exclusive
 /// ones, which are retained.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Swept {
+pub(super) enum SweepProgress {
     Nothing,
     /// The last name that it skipped.
     UpTo(LockName),
@@ -60,11 +60,11 @@ pub(super) struct RetentionIndex {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetainedCounts {
     /// The end of the lock delay.
-    pub delay: u64,
+    pub awaiting_delay: u64,
     /// The end of a recovery that is assigned to a live session.
-    pub recovery: u64,
+    pub awaiting_recovery: u64,
     /// A live session that can recover the dead one.
-    pub recoverer: u64,
+    pub awaiting_recoverer: u64,
 }
 
 impl Retention {
@@ -103,29 +103,29 @@ pub(super) fn retention_of(session: &Session, ending: Ending, now: ServiceTime) 
     let blocked = session.forced.values().filter(|forced| forced.blocked_until_us.is_some());
     let blocked = blocked.filter(|forced| forced.mode == Mode::Exclusive).count() as u64;
     let retained = match recovery {
-        Some(_) => session.exclusive,
+        Some(_) => session.exclusive_count,
         None if session.lock_delay().is_zero() => 0,
-        None => session.exclusive - blocked,
+        None => session.exclusive_count - blocked,
     };
     if retained == 0 {
         return None;
     }
-    Some(Retention { until_us, recovery, swept: Swept::Nothing })
+    Some(Retention { until_us, recovery, sweep_progress: SweepProgress::Nothing })
 }
 
 impl Session {
     /// The next of the session's held names for the sweep to examine.
     pub(super) fn next_lock_to_sweep(&self) -> Option<&LockName> {
-        match self.retention.as_ref().map(|retention| &retention.swept) {
-            None | Some(Swept::Nothing) => self.held.first(),
-            Some(Swept::UpTo(last)) => self.held.range((Excluded(last.clone()), Unbounded)).next(),
-            Some(Swept::All) => None,
+        match self.retention.as_ref().map(|retention| &retention.sweep_progress) {
+            None | Some(SweepProgress::Nothing) => self.held.first(),
+            Some(SweepProgress::UpTo(last)) => self.held.range((Excluded(last.clone()), Unbounded)).next(),
+            Some(SweepProgress::All) => None,
         }
     }
 
     /// Whether the session is dead and sweeps have nothing to do for it at the moment.
     pub(super) fn is_swept(&self) -> bool {
-        self.retention.as_ref().is_some_and(|retention| retention.swept == Swept::All)
+        self.retention.as_ref().is_some_and(|retention| retention.sweep_progress == SweepProgress::All)
     }
 }
 
@@ -146,7 +146,7 @@ impl Sessions {
             Some(free_us) if free_us > now.0 => {
                 self.retained.delayed.insert((free_us, id));
             }
-            Some(_) => self.free(op, id),
+            Some(_) => self.end_retention(op, id),
             None => {}
         }
     }
@@ -180,7 +180,7 @@ impl Machine {
             && let Some((_, session)) = self.sessions.retained.delayed.first().copied()
         {
             steps -= 1;
-            self.sessions.free(self.applied, session);
+            self.sessions.end_retention(self.applied_op, session);
         }
         steps
     }
@@ -189,10 +189,10 @@ impl Machine {
     pub fn retained_counts(&self) -> RetainedCounts {
         let mut counts = RetainedCounts::default();
         for (_, _, retention) in self.sessions.retaining_sessions_after(None) {
-            match retention.recovery.as_ref().map(|recovery| recovery.turn) {
-                None => counts.delay += 1,
-                Some(Assignee::Assigned { .. }) => counts.recovery += 1,
-                Some(Assignee::Vacant { .. }) => counts.recoverer += 1,
+            match retention.recovery.as_ref().map(|recovery| recovery.assignee) {
+                None => counts.awaiting_delay += 1,
+                Some(Assignee::Assigned { .. }) => counts.awaiting_recovery += 1,
+                Some(Assignee::Vacant { .. }) => counts.awaiting_recoverer += 1,
             }
         }
         counts
@@ -208,7 +208,7 @@ impl Machine {
                 pid: session.identity.pid,
                 locks: session.held.len() as u64,
                 delay_left_ms: ServiceTime(retention.until_us).ms_since(self.time.0),
-                recovery: self.recovering(session),
+                recovery: self.pending_recovery(session),
             });
         let entries = retained.by_ref().take(limit).collect();
         QueryAnswer::Kept { entries, more: retained.next().is_some() }

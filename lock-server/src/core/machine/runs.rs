@@ -127,12 +127,12 @@ impl Machine {
         // The mark was found above. This second lookup only borrows it mutably.
         let Some(stored) = self.marks.by_name.get_mut(name) else { return false };
         stored.run.end = Some((outcome, ended_ms));
-        stored.changed = self.applied;
+        stored.last_changed_op = self.applied_op;
 
         // Some jobs count a period as done only after a success, so that a failed run can be retried.
         if outcome == RunOutcome::Succeeded && stored.run.done != DonePeriod::OfThisRun {
             stored.run.done = DonePeriod::OfThisRun;
-            self.permit_statistics.marked += 1;
+            self.permit_statistics.stored_marks += 1;
         }
         if matches!(outcome, RunOutcome::Failed { .. } | RunOutcome::Lost) {
             self.note_fault(name, JobFault::Failed);

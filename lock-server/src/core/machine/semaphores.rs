@@ -35,7 +35,7 @@ pub(super) struct Permit {
     /// Service time of the grant, or of the acquire if the permit is still waiting, in µs.
     pub(super) since_us: u64,
     /// The op that last changed this permit.
-    pub(super) changed: u64,
+    pub(super) last_changed_op: u64,
 }
 
 /// Append-only, because it is part of snapshots.

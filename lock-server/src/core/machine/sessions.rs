@@ -14,17 +14,17 @@ use lock_protocol::{
     SessionId, SessionOptions,
 };
 
-use super::force::{BlockedLocks, Forced};
+use super::force::{BlockedLocks, UnconfirmedGrant};
 use super::leases::Leases;
 use super::limits::{EntryCount, PLACE_ENTRIES};
 use super::owners::{Owner, Owners};
 use super::recovery::Recoveries;
 use super::reservations::{Participation, Reservations};
-use super::retained::{Retention, RetentionIndex, Swept, retention_of};
+use super::retained::{Retention, RetentionIndex, SweepProgress, retention_of};
 use super::statistics::Statistics;
 use super::time::ServiceTime;
 use super::versioned::Versioned;
-use super::window::{Done, Window};
+use super::window::{RequestRecord, Window};
 
 /// Client and host names are truncated to this size.
 const IDENTITY_MAX_BYTES: usize = 255;
@@ -48,7 +48,7 @@ pub(super) struct Session {
     pub(super) is_evicted: bool,
     /// Whether it has no client, because it is a parked lock (`parking.rs`) or a reservation.
     pub(super) is_parking: bool,
-    pub(super) part: Option<Box<Participation>>,
+    pub(super) participation: Option<Box<Participation>>,
     /// Lock entries that count against its owner's quota. Not part of snapshots.
     pub(super) entries: u64,
     pub(super) options: SessionOptions,
@@ -57,15 +57,15 @@ pub(super) struct Session {
     pub(super) retention: Option<Retention>,
     pub(super) window: Window,
     /// The op that last changed this session. Grants and renewals count as changes.
-    pub(super) changed: u64,
+    pub(super) last_changed_op: u64,
     /// The locks that it holds.
     pub(super) held: BTreeSet<LockName>,
     /// How many of them are exclusive. Not part of snapshots.
-    pub(super) exclusive: u64,
+    pub(super) exclusive_count: u64,
     /// The locks that it is waiting for, each with its place in the queue.
     pub(super) waiting: BTreeMap<LockName, u64>,
     /// Forcibly released grants, kept until the client confirms them.
-    pub(super) forced: BTreeMap<LockName, Forced>,
+    pub(super) forced: BTreeMap<LockName, UnconfirmedGrant>,
 }
 
 /// All sessions, with indexes.
@@ -123,14 +123,14 @@ impl Session {
             parent: None,
             is_evicted: false,
             is_parking: false,
-            part: None,
+            participation: None,
             entries: 0,
             options: SessionOptions::default(),
             retention: None,
             window,
-            changed: op,
+            last_changed_op: op,
             held: BTreeSet::new(),
-            exclusive: 0,
+            exclusive_count: 0,
             waiting: BTreeMap::new(),
             forced: BTreeMap::new(),
         }
@@ -226,11 +226,11 @@ impl Sessions {
                 self.retained.insert(id, retention);
             }
             if let Some((group, recovery)) = session.recovery() {
-                self.recoveries.enter(group, id, recovery);
+                self.recoveries.add_to_indexes(group, id, recovery);
             }
         } else {
             if let Some(group) = session.group() {
-                self.recoveries.joined(group, id);
+                self.recoveries.on_joined(group, id);
             }
             self.deadlines.insert((session.deadline_us, id));
             // A repeated open must never return a parking session.
@@ -268,7 +268,7 @@ impl Sessions {
             return false;
         }
         inner.parent = Some(parent);
-        inner.changed = op;
+        inner.last_changed_op = op;
         true
     }
 
@@ -283,7 +283,7 @@ impl Sessions {
         self.leases.remove(session);
         session.lease = lease;
         session.deadline_us = deadline_us;
-        session.changed = op;
+        session.last_changed_op = op;
         self.deadlines.insert((deadline_us, id));
         self.leases.add(session);
     }
@@ -291,7 +291,7 @@ impl Sessions {
     /// Postpones the end of a session's lease, guarantee, lock delay and blocked locks.
     pub(super) fn postpone(&mut self, op: u64, id: SessionId, by_us: u64) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
-        session.changed = op;
+        session.last_changed_op = op;
         session.postpone_guarantee(by_us);
         if self.deadlines.remove(&(session.deadline_us, id)) {
             session.deadline_us = session.deadline_us.saturating_add(by_us);
@@ -321,7 +321,7 @@ impl Sessions {
         }
 
         debug_assert!(!has_expired(session.deadline_us, now), "L7: a keep-alive revives session {id}");
-        session.changed = op;
+        session.last_changed_op = op;
         // Outcomes are stored to answer repeated requests. Each counts as one entry towards the cluster's memory limit.
         let forgotten_outcomes = session.raise_floor(floor);
         self.entries.subtract(forgotten_outcomes);
@@ -340,13 +340,13 @@ impl Sessions {
     /// Raises a live session's floor to that of an incoming request.
     pub(super) fn advance_request_floor(&mut self, op: u64, id: SessionId, floor: RequestNumber) {
         if let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) {
-            session.changed = op;
+            session.last_changed_op = op;
             self.entries.subtract(session.raise_floor(floor));
         }
     }
 
     /// Remembers the outcome of a live session's request.
-    pub(super) fn record(&mut self, id: SessionId, number: RequestNumber, done: Done) {
+    pub(super) fn record(&mut self, id: SessionId, number: RequestNumber, done: RequestRecord) {
         if let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) {
             debug_assert!(number >= session.window.floor(), "L20: a request below the floor was executed");
             let before = session.window.len();
@@ -380,12 +380,12 @@ impl Sessions {
             if self.is_parking(id) {
                 *unclaimed += u64::from(self.get(id).is_some_and(Session::has_ticket));
             } else {
-                statistics.lost += self.get(id).map_or(0, |session| session.held.len() as u64);
+                statistics.lost_locks += self.get(id).map_or(0, |session| session.held.len() as u64);
                 expired += 1;
             }
             forced.extend(self.end(op, id, Ending::Expired, now));
         }
-        statistics.expired += expired;
+        statistics.expired_sessions += expired;
         (expired, forced)
     }
 
@@ -404,7 +404,7 @@ impl Sessions {
         let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) else { return Vec::new() };
         session.dead = true;
         session.ending = Some(ending);
-        session.changed = op;
+        session.last_changed_op = op;
         // A dead session does not answer repeated requests, so it needs no outcomes.
         let outcomes = std::mem::take(&mut session.window);
         self.entries.subtract(outcomes.len());
@@ -412,13 +412,13 @@ impl Sessions {
         // Its exclusive locks can stay held for a lock delay, or until its group has recovered its work (L25).
         session.retention = retention_of(session, ending, now);
         if let Some(group) = session.group() {
-            self.recoveries.left(group, id);
+            self.recoveries.on_left(group, id);
         }
         if let Some(retention) = &session.retention {
             self.retained.insert(id, retention);
         }
         if session.recovery().is_some() {
-            self.recoveries.died(id);
+            self.recoveries.on_died(id);
         }
 
         // A forcibly released lock was only blocked for this session's lease, so it must not wait for the lock delay.
@@ -445,23 +445,23 @@ impl Sessions {
     }
 
     /// Ends a dead session's retention, so that it is swept again.
-    pub(super) fn free(&mut self, op: u64, id: SessionId) {
+    pub(super) fn end_retention(&mut self, op: u64, id: SessionId) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
         if let Some((group, recovery)) = session.recovery() {
             self.recoveries.remove(group, id, recovery);
         }
         let Some(retention) = session.retention.take() else { return };
-        session.changed = op;
+        session.last_changed_op = op;
         self.retained.remove(id, &retention);
         self.unswept.insert(id);
     }
 
     /// Records that the sweep skipped a retained lock.
-    pub(super) fn skip(&mut self, op: u64, id: SessionId, name: LockName) {
+    pub(super) fn record_sweep_skip(&mut self, op: u64, id: SessionId, name: LockName) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
-        session.changed = op;
+        session.last_changed_op = op;
         if let Some(retention) = &mut session.retention {
-            retention.swept = Swept::UpTo(name);
+            retention.sweep_progress = SweepProgress::UpTo(name);
         }
     }
 
@@ -469,13 +469,13 @@ impl Sessions {
     /// and the session is removed.
     pub(super) fn finish_sweep(&mut self, op: u64, id: SessionId) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
-        session.changed = op;
+        session.last_changed_op = op;
         if session.held.is_empty() {
-            self.free(op, id);
+            self.end_retention(op, id);
             return self.remove(id);
         }
         if let Some(retention) = &mut session.retention {
-            retention.swept = Swept::All;
+            retention.sweep_progress = SweepProgress::All;
         }
         self.unswept.remove(&id);
     }

@@ -65,8 +65,8 @@ impl Table {
         let place = context.op;
         let since_us = context.now_us;
         self.sets.0.insert(place, set.clone());
-        context.own = Some((session, acquire));
-        context.sets.insert(place);
+        context.own_acquire = Some((session, acquire));
+        context.sets_to_check.insert(place);
         for (name, mode) in set.iter() {
             let mut entry = match self.locks.entry(name.clone()) {
                 Entry::Occupied(entry) => entry,
@@ -74,7 +74,7 @@ impl Table {
             };
             let shared_name = entry.key().clone();
             let before = entry.get().before_change();
-            let lock = entry.get_mut().full(context.op);
+            let lock = entry.get_mut().make_full(context.op);
             lock.queue.join(place, Waiter { session, acquire, mode, since_us, is_set: true });
             context.add_waiter(session, shared_name);
             pass_on(lock, name, context, before, Vec::new());
@@ -95,7 +95,7 @@ impl Table {
     /// certain which sessions are waiting behind them.
     pub(super) fn settle_sets(&mut self, context: &mut OpContext<'_>) {
         // `context.sets` holds the places of the sets that one of their locks has stopped blocking, oldest first.
-        while let Some(place) = context.sets.pop_first() {
+        while let Some(place) = context.sets_to_check.pop_first() {
             // This op may have granted or removed the set since it was noted.
             let Some(set) = self.sets.0.get(&place) else { continue };
             // A dead session is not eligible. From cluster level 7 on, neither is one that an operator is ending.
@@ -105,9 +105,9 @@ impl Table {
             }
         }
 
-        for (name, grant) in std::mem::take(&mut context.granted) {
+        for (name, grant) in std::mem::take(&mut context.unreported_grants) {
             // The acquire that this op executes gets its grant in the reply, and needs no notice.
-            if context.own != Some((grant.session, grant.acquire)) {
+            if context.own_acquire != Some((grant.session, grant.acquire)) {
                 let others_waiting = self.get(&name).is_some_and(|lock| lock.others_waiting(grant.mode()));
                 let session = grant.session;
                 let acquire = grant.acquire;
@@ -135,7 +135,7 @@ impl Table {
             let lock = self.locks.get_mut(name);
             let lock = lock.unwrap_or_else(|| panic!("the lock set at {place} waits for '{name}', which has no queue"));
             let before = lock.before_change();
-            let lock = lock.full(context.op);
+            let lock = lock.make_full(context.op);
             let waiter = lock.queue.leave(place);
             let waiter = waiter.unwrap_or_else(|| panic!("the lock set at {place} does not wait for '{name}'"));
             context.note_wait(name, lock, place, &waiter, Ended::Granted);

@@ -44,15 +44,15 @@ pub struct Durations {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     /// Sessions opened, not counting repeated opens.
-    pub opened: u64,
+    pub opened_sessions: u64,
     /// Sessions that their clients closed.
-    pub closed: u64,
+    pub closed_sessions: u64,
     /// Sessions whose lease expired.
-    pub expired: u64,
+    pub expired_sessions: u64,
     /// Locks that sessions held when their lease expired.
-    pub lost: u64,
+    pub lost_locks: u64,
     /// Grants ended by an operator.
-    pub forced: u64,
+    pub forced_grants: u64,
     /// Acquires granted by their own op.
     pub granted_at_once: u64,
     /// How long acquires waited in a queue before being granted.

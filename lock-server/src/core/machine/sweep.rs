@@ -41,7 +41,7 @@ impl Machine {
     /// A close does not say whether the client has flushed its work, so it is rejected if a recovery could be needed.
     pub(super) fn on_close(&mut self, session: SessionId) -> Reply {
         let entry = self.sessions.live(session);
-        if entry.is_some_and(|entry| entry.is_recovery_required() && entry.exclusive > 0) {
+        if entry.is_some_and(|entry| entry.is_recovery_required() && entry.exclusive_count > 0) {
             return Reply::Refused(
                 "a session whose death requires a recovery ends by saying that its locks were flushed".into(),
             );
@@ -52,8 +52,8 @@ impl Machine {
     /// Ends the session and immediately cleans up as much as one op may. Sweeps do the rest.
     pub(super) fn end_now(&mut self, session: SessionId, ending: Ending) -> Reply {
         if let Some(entry) = self.sessions.live(session) {
-            self.statistics.closed += u64::from(!entry.is_parking);
-            let forced = self.sessions.end(self.applied, session, ending, self.time);
+            self.statistics.closed_sessions += u64::from(!entry.is_parking);
+            let forced = self.sessions.end(self.applied_op, session, ending, self.time);
             self.free_forced(forced);
             self.clean_up(session, SWEEP_MAX_STEPS);
         }
@@ -78,10 +78,10 @@ impl Machine {
                     table.leave(&mut context, session, &name);
                 }
                 (None, Some(name)) if self.is_retained(session, &name) => {
-                    self.sessions.skip(self.applied, session, name);
+                    self.sessions.record_sweep_skip(self.applied_op, session, name);
                 }
                 (None, Some(name)) => self.release_lock(session, &name),
-                (None, None) => self.sessions.finish_sweep(self.applied, session),
+                (None, None) => self.sessions.finish_sweep(self.applied_op, session),
             }
         }
         steps

@@ -40,11 +40,11 @@ pub(super) struct OpContext<'a> {
     /// Service time, in µs.
     pub(super) now_us: u64,
     /// The acquire that this op executes. Its session learns of the grant from the reply rather than from a notice.
-    pub(super) own: Option<(SessionId, RequestNumber)>,
+    pub(super) own_acquire: Option<(SessionId, RequestNumber)>,
     /// Places of lock sets that this op may have freed.
-    pub(super) sets: BTreeSet<u64>,
+    pub(super) sets_to_check: BTreeSet<u64>,
     /// Grants made by this op whose sessions have not been told yet.
-    pub(super) granted: Vec<(LockName, Grant)>,
+    pub(super) unreported_grants: Vec<(LockName, Grant)>,
 }
 
 /// The outcome of an acquire.
@@ -115,10 +115,10 @@ impl Table {
                 // many indexes contain it.
                 let name = entry.key().clone();
                 let before = entry.get().before_change();
-                let lock = entry.get_mut().full(context.op);
+                let lock = entry.get_mut().make_full(context.op);
                 lock.queue.join(context.op, Waiter { session, acquire, mode, since_us, is_set: false });
                 context.add_waiter(session, name.clone());
-                context.own = Some((session, acquire));
+                context.own_acquire = Some((session, acquire));
                 pass_on(lock, &name, context, before, Vec::new());
                 entry.get_mut().compact();
                 self.settle_sets(context);
@@ -156,7 +156,7 @@ impl Table {
 
         // A reserved lock must reach `pass_on` even without waiters, because it returns to its reservation (L43).
         if context.sessions.reservations.of_lock(name).is_some() {
-            entry.get_mut().full(context.op);
+            entry.get_mut().make_full(context.op);
         }
         let lock = match entry.get_mut() {
             Lock::Simple(grant) => {
@@ -168,13 +168,13 @@ impl Table {
             Lock::Full(lock) => lock,
         };
         let before = lock.before_change();
-        lock.changed = context.op;
+        lock.last_changed_op = context.op;
         context.end_grant(lock, session, name);
         if let Some((acquire, mode)) = requeue {
             let since_us = context.now_us;
             lock.queue.join(context.op, Waiter { session, acquire, mode, since_us, is_set: false });
             context.add_waiter(session, shared_name);
-            context.own = Some((session, acquire));
+            context.own_acquire = Some((session, acquire));
         }
         pass_on(lock, name, context, before, Vec::new());
         self.remove_or_compact(name);
@@ -218,7 +218,7 @@ impl Table {
         let lock = self.locks.get_mut(name);
         let lock = lock.unwrap_or_else(|| panic!("session {session} waits for '{name}', which has no queue"));
         let before = lock.before_change();
-        let lock = lock.full(context.op);
+        let lock = lock.make_full(context.op);
         let left = lock.queue.leave(place).filter(|waiter| waiter.session == session);
         let left = left.unwrap_or_else(|| panic!("place {place} of '{name}' is another session's"));
         context.note_wait(name, lock, place, &left, Ended::GaveUp);
@@ -258,17 +258,17 @@ impl Table {
         let lock = self.locks.get_mut(name);
         let lock = lock.unwrap_or_else(|| panic!("session {session} downgrades '{name}', which is free"));
         let before = lock.before_change();
-        let full = lock.full(context.op);
+        let full = lock.make_full(context.op);
         let grant = full.holders.get_mut(&session);
         let grant = grant.unwrap_or_else(|| panic!("session {session} downgrades '{name}' without holding it"));
         *grant = grant.downgraded();
         context.report_downgrade(name, session, grant.token());
-        context.session(session).exclusive -= 1;
+        context.session(session).exclusive_count -= 1;
         pass_on(full, name, context, before, Vec::new());
         // A queued lock set may still be waiting for another lock. The demand is then unchanged, but this grant no
         // longer blocks the set.
         if full.demand().target(Mode::Shared).is_none() {
-            context.effects.withdraw(session, name);
+            context.effects.withdraw_revoke(session, name);
         }
         lock.compact();
         self.settle_sets(context);
@@ -306,7 +306,7 @@ impl Table {
         }
 
         context.statistics.granted_at_once += 1;
-        context.session(session).exclusive += 1;
+        context.session(session).exclusive_count += 1;
         let token = FencingToken(context.op);
         let grant = Grant::new(session, acquire, context.now_us, token, Mode::Exclusive);
         *lock = Lock::Simple(grant);
@@ -318,7 +318,7 @@ impl Table {
     pub(super) fn publish(&mut self, op: u64, session: SessionId, name: &LockName, value: GrantValue) {
         let lock = self.locks.get_mut(name);
         let lock = lock.unwrap_or_else(|| panic!("session {session} publishes a value with '{name}', which is free"));
-        lock.full(op).values.insert(session, value);
+        lock.make_full(op).values.insert(session, value);
     }
 
     /// Derives the revoke index from the locks.
@@ -389,8 +389,8 @@ pub(super) fn pass_on(
     }
 
     // `settle_sets` grants the freed sets and notifies the new holders, once the op has changed all its locks.
-    context.sets.extend(lock.unblocked_sets(before));
-    context.granted.extend(granted.iter().map(|grant| (name.clone(), *grant)));
+    context.sets_to_check.extend(lock.unblocked_sets(before));
+    context.unreported_grants.extend(granted.iter().map(|grant| (name.clone(), *grant)));
     // Updates the revokes, which ask the holders to release or downgrade the lock for the remaining waiters.
     context.effects.update_revokes(name, lock, before, &granted);
 }
@@ -413,7 +413,7 @@ impl OpContext<'_> {
 
     /// Records how long a waiter waited until it was granted the lock.
     pub(super) fn record_wait(&mut self, waiter: &Waiter) {
-        let has_joined_in_this_op = self.own == Some((waiter.session, waiter.acquire));
+        let has_joined_in_this_op = self.own_acquire == Some((waiter.session, waiter.acquire));
         if has_joined_in_this_op {
             self.statistics.granted_at_once += 1;
         } else {
@@ -429,7 +429,7 @@ impl OpContext<'_> {
         self.sessions.charge(session, 1);
         let session = self.session(session);
         debug_assert!(!session.dead, "L7: '{name}' is granted to a dead session");
-        session.exclusive += u64::from(mode == Mode::Exclusive);
+        session.exclusive_count += u64::from(mode == Mode::Exclusive);
         assert!(session.held.insert(name), "a session holds a lock twice");
     }
 
@@ -439,7 +439,7 @@ impl OpContext<'_> {
         let grant = grant.unwrap_or_else(|| panic!("session {session} releases '{name}' without holding it"));
         self.remove_holder(session, name, &grant, Some(lock));
         self.remove_value(lock, session);
-        self.effects.withdraw(session, name);
+        self.effects.withdraw_revoke(session, name);
     }
 
     fn remove_holder(&mut self, session: SessionId, name: &LockName, grant: &Grant, lock: Option<&FullLock>) {
@@ -447,7 +447,7 @@ impl OpContext<'_> {
         self.report_end(name, session, grant.token());
         self.sessions.refund(session, 1);
         let session = self.session(session);
-        session.exclusive -= u64::from(grant.mode() == Mode::Exclusive);
+        session.exclusive_count -= u64::from(grant.mode() == Mode::Exclusive);
         assert!(session.held.remove(name), "'{name}' is released by a session that does not hold it");
         let is_dead = session.dead;
         if session.has_ticket() {
@@ -481,7 +481,7 @@ impl OpContext<'_> {
         let op = self.op;
         let entry = self.sessions.get_mut(session);
         let entry = entry.unwrap_or_else(|| panic!("session {session} has locks or waits, but does not exist"));
-        entry.changed = op;
+        entry.last_changed_op = op;
         entry
     }
 }

@@ -28,7 +28,7 @@ impl Machine {
 
     /// Whether the next op must be preceded by a raise to this wall-clock time.
     pub(crate) fn lags_behind(&self, time_us: u64) -> bool {
-        self.has_clock_tokens() && time_us < FLOOR_END && time_us.saturating_sub(self.applied) > LAG_MAX_US
+        self.has_clock_tokens() && time_us < FLOOR_END && time_us.saturating_sub(self.applied_op) > LAG_MAX_US
     }
 
     /// Explains why a raise to this wall-clock time would not exceed all existing tokens.
@@ -36,7 +36,7 @@ impl Machine {
         if !self.has_clock_tokens() {
             return None;
         }
-        let ahead_s = self.applied.saturating_sub(time_us) / 1_000_000;
+        let ahead_s = self.applied_op.saturating_sub(time_us) / 1_000_000;
         let cause = if time_us >= FLOOR_END {
             "the time of day is too late for a token".to_owned()
         } else if ahead_s > 1 {
@@ -49,9 +49,9 @@ impl Machine {
 
     pub(super) fn on_raise_tokens(&mut self, floor: u64) -> Reply {
         let is_plausible = floor < FLOOR_END;
-        let step = if is_plausible { floor.saturating_sub(self.applied) } else { 0 };
+        let step = if is_plausible { floor.saturating_sub(self.applied_op) } else { 0 };
         self.token_offset = Some(self.token_offset() + step);
-        self.applied += step;
+        self.applied_op += step;
         Reply::Enabled
     }
 

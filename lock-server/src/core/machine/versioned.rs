@@ -44,7 +44,7 @@ struct Frozen<K> {
     op: u64,
     format: Format,
     /// The last key that the snapshot has passed.
-    passed: Option<K>,
+    last_passed_key: Option<K>,
     /// Saved records of the objects after that key that have changed since the op.
     saved: BTreeMap<K, Vec<u8>>,
 }
@@ -92,7 +92,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
     /// Saves an object's record before its first change, if a running snapshot still has to write it.
     fn save(&mut self, key: &K) {
         let Some(frozen) = &mut self.frozen else { return };
-        if frozen.passed.as_ref() >= Some(key) {
+        if frozen.last_passed_key.as_ref() >= Some(key) {
             return;
         }
         if let Some(object) = self.objects.get(key)
@@ -107,7 +107,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
 
     /// Begins a snapshot of the map as it is after this op.
     pub(super) fn freeze(&mut self, op: u64, format: Format) {
-        self.frozen = Some(Frozen { op, format, passed: None, saved: BTreeMap::new() });
+        self.frozen = Some(Frozen { op, format, last_passed_key: None, saved: BTreeMap::new() });
     }
 
     /// Abandons the snapshot.
@@ -119,7 +119,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
     /// map is not part of a running snapshot.
     pub(super) fn write_some(&mut self, budget_bytes: usize, bytes: &mut Vec<u8>) -> bool {
         let Some(frozen) = &mut self.frozen else { return true };
-        let start = frozen.passed.clone().map_or(Bound::Unbounded, Bound::Excluded);
+        let start = frozen.last_passed_key.clone().map_or(Bound::Unbounded, Bound::Excluded);
         let mut live = self.objects.range((start, Bound::Unbounded)).peekable();
 
         // Merge the map and the saved records by key. An object that an op has removed is only among the saved ones.
@@ -151,7 +151,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
                 spent += SKIPPED_OBJECT_BYTES;
             }
             spent += bytes.len() - before;
-            frozen.passed = Some(key);
+            frozen.last_passed_key = Some(key);
         }
         false
     }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// What is remembered about a request. Append-only, because it is part of snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Done {
+pub(super) enum RequestRecord {
     /// An acquire that was granted or queued. The lock's entry has its current outcome.
     Acquire,
     /// A release whose requeue was granted or queued. The lock's entry has its current outcome.
@@ -24,7 +24,7 @@ pub(super) enum Done {
     /// Any other request. Its outcome does not change.
     Outcome(Outcome),
     /// The cancel arrived before its request, whose acquire or requeue must not be executed.
-    CancelledAhead,
+    CancelledInAdvance,
 }
 
 /// What to do with a request.
@@ -33,7 +33,7 @@ pub(super) enum Admission {
     /// Execute it, then record its outcome.
     New,
     /// Answer it from what is remembered.
-    Repeated(Done),
+    Repeated(RequestRecord),
     /// Reject it, because its number is below the floor.
     BelowFloor,
     /// Reject it, because its number is beyond the window.
@@ -44,7 +44,7 @@ pub(super) enum Admission {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Window {
     floor: RequestNumber,
-    done: BTreeMap<RequestNumber, Done>,
+    done: BTreeMap<RequestNumber, RequestRecord>,
 }
 
 impl Window {
@@ -83,12 +83,12 @@ impl Window {
     }
 
     /// Remembers a request that was admitted.
-    pub(super) fn record(&mut self, number: RequestNumber, done: Done) {
+    pub(super) fn record(&mut self, number: RequestNumber, done: RequestRecord) {
         self.done.insert(number, done);
     }
 
     /// All remembered requests, by number.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (RequestNumber, &Done)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (RequestNumber, &RequestRecord)> {
         self.done.iter().map(|(&number, done)| (number, done))
     }
 }
@@ -101,17 +101,17 @@ mod tests {
     fn requests_below_the_floor_are_forgotten_and_refused() {
         let mut window = Window::default();
         for number in 0..10 {
-            window.record(RequestNumber(number), Done::Acquire);
+            window.record(RequestNumber(number), RequestRecord::Acquire);
         }
         window.raise_floor(RequestNumber(7));
         window.raise_floor(RequestNumber(3));
         assert_eq!(window.floor(), RequestNumber(7));
         assert_eq!(window.iter().count(), 3);
         assert_eq!(window.admit(RequestNumber(6), 4), Admission::BelowFloor);
-        assert_eq!(window.admit(RequestNumber(7), 4), Admission::Repeated(Done::Acquire));
+        assert_eq!(window.admit(RequestNumber(7), 4), Admission::Repeated(RequestRecord::Acquire));
         assert_eq!(window.admit(RequestNumber(10), 4), Admission::New);
         assert_eq!(window.admit(RequestNumber(11), 4), Admission::BeyondWindow);
         assert_eq!(window.admit(RequestNumber(u64::MAX), 4), Admission::BeyondWindow);
-        assert_eq!(window.admit(RequestNumber(9), 1), Admission::Repeated(Done::Acquire), "it was executed");
+        assert_eq!(window.admit(RequestNumber(9), 1), Admission::Repeated(RequestRecord::Acquire), "it was executed");
     }
 }

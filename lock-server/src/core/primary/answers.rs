@@ -11,7 +11,7 @@ use lock_protocol::{
 };
 use rsm::{MemberId, Rejection, View};
 
-pub use super::commands::{bounded, command, commands};
+pub use super::commands::{check_size, command, commands};
 use super::wording::reword;
 use crate::core::machine::Reply;
 

@@ -39,14 +39,14 @@ pub struct ChangeLog<N, E = LockEvent> {
     /// Number of the next watch. `None` unless this member is the active primary.
     next_watch: Option<u64>,
     /// Number of the first change in the log. Numbering starts at 0 when this member becomes the active primary.
-    first: u64,
+    first_number: u64,
     /// Each change, with its share of `bytes`.
     events: VecDeque<(E, usize)>,
     /// Memory used by the changes and their index entries.
     bytes: usize,
     prefixes: Prefixes<Watch<N>>,
     /// See [`ChangeLog::take_unwatched`].
-    ended: Vec<String>,
+    unwatched: Vec<String>,
 }
 
 /// A watched prefix.
@@ -58,7 +58,7 @@ struct Watch<N> {
     /// Numbers of the prefix's changes in the log, in order.
     index: VecDeque<u64>,
     /// When a client last fetched the changes.
-    fetched: Duration,
+    fetched_at: Duration,
     notifier: N,
 }
 
@@ -86,16 +86,16 @@ impl<N, E> Default for ChangeLog<N, E> {
     fn default() -> Self {
         ChangeLog {
             next_watch: None,
-            first: 0,
+            first_number: 0,
             events: VecDeque::new(),
             bytes: 0,
             prefixes: Prefixes::default(),
-            ended: Vec::new(),
+            unwatched: Vec::new(),
         }
     }
 }
 
-impl<N: Clone, E: Logged> ChangeLog<N, E> {
+impl<N: Clone, E: LoggedChange> ChangeLog<N, E> {
     /// Called when this member becomes the active primary. Its watches are numbered from `first_watch`. No other term
     /// of any member may use these numbers, so the caller picks a random one.
     pub fn begin(&mut self, first_watch: u64) {
@@ -109,7 +109,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     }
 
     fn next(&self) -> u64 {
-        self.first + self.events.len() as u64
+        self.first_number + self.events.len() as u64
     }
 
     /// Starts watching a prefix, or joins an existing watch. Returns the position of the next change, or `None` if too
@@ -118,21 +118,21 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
         let next = self.next();
         let number = self.next_watch?;
         if let Some(watch) = self.prefixes.get_mut(prefix) {
-            watch.fetched = now;
+            watch.fetched_at = now;
             return Some(WatchPosition { watch: watch.number, next });
         }
         if self.prefixes.len() >= PREFIXES_MAX {
             return None;
         }
         self.next_watch = Some(number.wrapping_add(1));
-        let watch = Watch { number, from: next, index: VecDeque::new(), fetched: now, notifier: notifier() };
+        let watch = Watch { number, from: next, index: VecDeque::new(), fetched_at: now, notifier: notifier() };
         self.prefixes.insert(prefix, watch);
         Some(WatchPosition { watch: number, next })
     }
 
     /// Deletes the prefixes without a recent fetch, and returns them.
     pub fn forget_idle(&mut self, now: Duration) -> Vec<String> {
-        let idle = self.prefixes.iter().filter(|(_, watch)| now.saturating_sub(watch.fetched) > IDLE_MAX);
+        let idle = self.prefixes.iter().filter(|(_, watch)| now.saturating_sub(watch.fetched_at) > IDLE_MAX);
         let idle: Vec<String> = idle.map(|(prefix, _)| prefix.to_owned()).collect();
         for prefix in &idle {
             self.forget(prefix);
@@ -148,19 +148,19 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     pub(crate) fn unwatch(&mut self, prefix: &str) {
         if self.is_watched(prefix) {
             self.forget(prefix);
-            self.ended.push(prefix.to_owned());
+            self.unwatched.push(prefix.to_owned());
         }
     }
 
     /// Takes the prefixes that [`ChangeLog::unwatch`] has deleted and that have not been watched again since.
     pub(crate) fn take_unwatched(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.ended).into_iter().filter(|prefix| !self.is_watched(prefix)).collect()
+        std::mem::take(&mut self.unwatched).into_iter().filter(|prefix| !self.is_watched(prefix)).collect()
     }
 
     fn forget(&mut self, prefix: &str) {
         self.prefixes.remove(prefix);
         if self.prefixes.len() == 0 {
-            self.first = self.next();
+            self.first_number = self.next();
             self.events = VecDeque::new();
             self.bytes = 0;
         }
@@ -186,9 +186,9 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
         while self.bytes > LOG_MAX_BYTES
             && let Some((dropped, bytes)) = self.events.pop_front()
         {
-            self.prefixes.for_each_matching(dropped.name().as_str(), |watch| watch.on_dropped(self.first));
+            self.prefixes.for_each_matching(dropped.name().as_str(), |watch| watch.on_dropped(self.first_number));
             self.bytes -= bytes;
-            self.first += 1;
+            self.first_number += 1;
         }
         told
     }
@@ -197,7 +197,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     pub fn notifier_if_current(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> Option<N> {
         let next = self.next();
         let watch = self.prefixes.get_mut(prefix).filter(|watch| watch.has_changes_since(position, next))?;
-        watch.fetched = now;
+        watch.fetched_at = now;
         let is_current = watch.index.back().is_none_or(|last| *last < position.next);
         is_current.then(|| watch.notifier.clone())
     }
@@ -209,7 +209,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
         if !watch.has_changes_since(position, next) {
             return E::LOST;
         }
-        watch.fetched = now;
+        watch.fetched_at = now;
 
         let mut changes = Vec::new();
         let mut bytes = 0;
@@ -218,7 +218,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
                 next = number;
                 break;
             }
-            let (event, _) = &self.events[usize::try_from(number - self.first).expect("it is in the log")];
+            let (event, _) = &self.events[usize::try_from(number - self.first_number).expect("it is in the log")];
             bytes += event.size_bytes();
             changes.push(event.clone());
         }
@@ -227,7 +227,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
 }
 
 /// A change that a [`ChangeLog`] keeps.
-pub trait Logged: Clone {
+pub trait LoggedChange: Clone {
     /// The answer to a fetch.
     type Answer: PartialEq;
     /// The answer if changes are missing.
@@ -240,7 +240,7 @@ pub trait Logged: Clone {
     fn size_bytes(&self) -> usize;
 }
 
-impl Logged for LockEvent {
+impl LoggedChange for LockEvent {
     type Answer = Changes;
     const LOST: Changes = Changes::Lost;
 
@@ -263,7 +263,7 @@ impl Logged for LockEvent {
     }
 }
 
-impl Logged for PermitEvent {
+impl LoggedChange for PermitEvent {
     type Answer = PermitChanges;
     const LOST: PermitChanges = PermitChanges::Lost;
 

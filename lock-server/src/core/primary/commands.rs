@@ -13,7 +13,7 @@ use crate::core::machine::Op;
 ///
 /// # Errors
 /// Fails if it has too many requests.
-pub fn bounded(submission: &Submission) -> Result<(), Refusal> {
+pub fn check_size(submission: &Submission) -> Result<(), Refusal> {
     if submission.requests.len() > SUBMISSION_MAX_REQUESTS {
         return Err(Refusal::Invalid(format!("a submission can contain at most {SUBMISSION_MAX_REQUESTS} requests")));
     }
@@ -25,7 +25,7 @@ pub fn bounded(submission: &Submission) -> Result<(), Refusal> {
 /// # Errors
 /// Fails if it has too many requests.
 pub fn commands(submission: Submission) -> Result<Vec<Vec<u8>>, Refusal> {
-    bounded(&submission)?;
+    check_size(&submission)?;
     let Submission { session, floor, requests } = submission;
     Ok(requests.into_iter().map(|request| Op::Request { session, floor, request }.encode()).collect())
 }

@@ -39,11 +39,11 @@ use std::time::Duration;
 use lock_protocol::{LockName, Notice, SessionId};
 
 use crate::core::machine::{Effect, Revoke};
-pub use change_log::{ChangeLog, Logged, PREFIXES_MAX};
+pub use change_log::{ChangeLog, LoggedChange, PREFIXES_MAX};
 pub use questions::Questions;
 pub use raw_time::RawTime;
 pub use retryer::{Retryer, RetryerEvent};
-pub use revoker::{Action, Revoker, RevokerEvent, Wanted, pages};
+pub use revoker::{Action, PageRequest, Revoker, RevokerEvent, read_pages};
 pub(crate) use ticker::FEW_NOTICES;
 pub use ticker::{Renewal, Renewals, Ticker, limit_notices, notices_of};
 
@@ -68,13 +68,13 @@ pub struct Call {
 
 /// Effects, sorted for [`Revoker`] and [`Retryer`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct News {
+pub struct SortedEffects {
     /// New revokes, each with whether the holder already knows from its grant that others are waiting.
     pub revokes: Vec<(Revoke, bool)>,
     /// Widely held locks that have to be given up, with the number of holders.
     pub widely_held: Vec<(LockName, usize)>,
     /// Whether effects were lost. This has to be reported as [`RevokerEvent::Lost`].
-    pub has_lost: bool,
+    pub has_lost_effects: bool,
     /// Queued acquires that were granted.
     pub grants: Vec<(SessionId, Notice)>,
     /// Notices of forced releases and recovery assignments.
@@ -82,8 +82,8 @@ pub struct News {
 }
 
 /// Sorts effects by kind, preserving their order.
-pub fn news(effects: Vec<Effect>) -> News {
-    let mut news = News::default();
+pub fn sort_effects(effects: Vec<Effect>) -> SortedEffects {
+    let mut news = SortedEffects::default();
     for effect in effects {
         match effect {
             Effect::Revoke { revoke, told_by_grant } => news.revokes.push((revoke, told_by_grant)),
@@ -95,7 +95,7 @@ pub fn news(effects: Vec<Effect>) -> News {
             Effect::Permit { session, notice } if notice.is_forced() => news.notices.push((session, notice)),
             Effect::Permit { session, notice } => news.grants.push((session, notice)),
             Effect::WidelyHeld { name, holders } => news.widely_held.push((name, holders)),
-            Effect::Lost => news.has_lost = true,
+            Effect::Lost => news.has_lost_effects = true,
         }
     }
     news

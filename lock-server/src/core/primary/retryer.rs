@@ -31,7 +31,7 @@ pub enum RetryerEvent {
     /// A connection has attached the session.
     Connected(SessionId),
     /// A call has completed.
-    Ended {
+    CallEnded {
         /// The session that was called.
         session: SessionId,
         /// The number of the call.
@@ -44,22 +44,22 @@ pub enum RetryerEvent {
 /// The retryer.
 #[derive(Debug, Default)]
 pub struct Retryer {
-    granted: BTreeMap<SessionId, Granted>,
+    granted: BTreeMap<SessionId, PendingGrants>,
     schedule: BTreeSet<(Duration, SessionId)>,
     /// Number of notices across all sessions.
-    waiting: usize,
+    notice_count: usize,
     last_call: u64,
 }
 
 /// A session's notices. Never empty.
 #[derive(Debug)]
-struct Granted {
+struct PendingGrants {
     /// Each notice and when it will be dropped, oldest first.
     notices: VecDeque<(Notice, Duration)>,
-    flight: Option<InFlightCall>,
+    in_flight: Option<InFlightCall>,
     /// The session's time in `schedule`.
-    look_at: Duration,
-    wait: Duration,
+    check_at: Duration,
+    backoff: Duration,
 }
 
 /// The call in flight.
@@ -69,7 +69,7 @@ struct InFlightCall {
     /// Number of notices in the call, from the front of the queue.
     count: usize,
     /// When the call counts as lost.
-    until: Duration,
+    deadline: Duration,
 }
 
 impl Retryer {
@@ -85,12 +85,12 @@ impl Retryer {
             RetryerEvent::Connected(session) => {
                 if let Some(granted) = self.granted.get_mut(&session) {
                     // A call in flight uses the old connection, so its result does not matter.
-                    granted.flight = None;
-                    granted.wait = *RETRY_DELAY.start();
-                    self.plan(session, now);
+                    granted.in_flight = None;
+                    granted.backoff = *RETRY_DELAY.start();
+                    self.schedule_check(session, now);
                 }
             }
-            RetryerEvent::Ended { session, number, acknowledged } => {
+            RetryerEvent::CallEnded { session, number, acknowledged } => {
                 self.on_call_ended(now, session, number, acknowledged)
             }
         }
@@ -119,59 +119,64 @@ impl Retryer {
 
     /// Adds a notice, unless there are too many.
     fn enqueue(&mut self, now: Duration, session: SessionId, notice: Notice) {
-        if self.waiting >= WAITING_MAX {
+        if self.notice_count >= WAITING_MAX {
             return;
         }
-        self.waiting += 1;
-        let new = || Granted { notices: VecDeque::new(), flight: None, look_at: now, wait: *RETRY_DELAY.start() };
+        self.notice_count += 1;
+        let new = || PendingGrants {
+            notices: VecDeque::new(),
+            in_flight: None,
+            check_at: now,
+            backoff: *RETRY_DELAY.start(),
+        };
         let granted = self.granted.entry(session).or_insert_with(new);
         granted.notices.push_back((notice, now + NOTICE_MAX_AGE));
         if granted.notices.len() == 1 {
-            self.plan(session, now);
+            self.schedule_check(session, now);
         }
     }
 
-    fn plan(&mut self, session: SessionId, at: Duration) {
+    fn schedule_check(&mut self, session: SessionId, at: Duration) {
         let Some(granted) = self.granted.get_mut(&session) else { return };
-        self.schedule.remove(&(granted.look_at, session));
-        granted.look_at = at;
+        self.schedule.remove(&(granted.check_at, session));
+        granted.check_at = at;
         self.schedule.insert((at, session));
     }
 
     fn on_call_ended(&mut self, now: Duration, session: SessionId, number: u64, acknowledged: bool) {
         let Some(granted) = self.granted.get_mut(&session) else { return };
-        let Some(flight) = granted.flight.filter(|flight| flight.number == number) else { return };
+        let Some(flight) = granted.in_flight.filter(|flight| flight.number == number) else { return };
         if !acknowledged {
             return self.schedule_retry(now, session);
         }
-        granted.flight = None;
-        granted.wait = *RETRY_DELAY.start();
+        granted.in_flight = None;
+        granted.backoff = *RETRY_DELAY.start();
         let count = flight.count.min(granted.notices.len());
         granted.notices.drain(..count);
-        self.waiting -= count;
+        self.notice_count -= count;
         // Notices that arrived in the meantime are sent immediately.
-        self.plan(session, now);
+        self.schedule_check(session, now);
         self.forget_if_empty(session);
     }
 
     /// Schedules the next attempt. The delay doubles with each failure.
     fn schedule_retry(&mut self, now: Duration, session: SessionId) {
         let Some(granted) = self.granted.get_mut(&session) else { return };
-        granted.flight = None;
-        let at = now + granted.wait;
-        granted.wait = (2 * granted.wait).min(*RETRY_DELAY.end());
-        self.plan(session, at);
+        granted.in_flight = None;
+        let at = now + granted.backoff;
+        granted.backoff = (2 * granted.backoff).min(*RETRY_DELAY.end());
+        self.schedule_check(session, at);
     }
 
     /// Drops old notices, and calls the client unless a call is in flight. Then reschedules or removes the session.
     fn process_session(&mut self, now: Duration, session: SessionId) -> Option<Call> {
         let granted = self.granted.get_mut(&session)?;
-        if let Some(flight) = granted.flight {
-            let is_lost = flight.until <= now;
+        if let Some(flight) = granted.in_flight {
+            let is_lost = flight.deadline <= now;
             if is_lost {
                 self.schedule_retry(now, session);
             } else {
-                self.plan(session, flight.until);
+                self.schedule_check(session, flight.deadline);
             }
             return None;
         }
@@ -179,7 +184,7 @@ impl Retryer {
         // Notices are dropped only between calls, because a call counts its notices from the front of the queue.
         let expired = granted.notices.iter().take_while(|(_, until)| *until <= now).count();
         granted.notices.drain(..expired);
-        self.waiting -= expired;
+        self.notice_count -= expired;
         if granted.notices.is_empty() {
             self.forget_if_empty(session);
             return None;
@@ -188,9 +193,9 @@ impl Retryer {
         let at = now + CALL_LOST_TIMEOUT;
         self.last_call += 1;
         let count = granted.notices.len().min(NOTICES_MAX);
-        granted.flight = Some(InFlightCall { number: self.last_call, count, until: at });
+        granted.in_flight = Some(InFlightCall { number: self.last_call, count, deadline: at });
         let notices = granted.notices.iter().take(count).map(|(notice, _)| notice.clone()).collect();
-        self.plan(session, at);
+        self.schedule_check(session, at);
         Some(Call { session, number: self.last_call, notices })
     }
 
@@ -198,7 +203,7 @@ impl Retryer {
         if let Some(granted) = self.granted.get(&session)
             && granted.notices.is_empty()
         {
-            self.schedule.remove(&(granted.look_at, session));
+            self.schedule.remove(&(granted.check_at, session));
             self.granted.remove(&session);
         }
     }

@@ -31,7 +31,7 @@ pub(super) struct Reconnects {
     /// Elapsed time of the ticks in this view.
     view_age: Duration,
     /// How much longer service time stays slow, in real time.
-    slow: Duration,
+    slowdown_left: Duration,
 }
 
 impl Reconnects {
@@ -53,15 +53,15 @@ impl Reconnects {
 
     fn slow_down(&mut self, time: Duration) {
         if self.view_age < VIEW_AGE_MAX {
-            self.slow = (self.slow + time).min(SLOW_TIME_MAX);
+            self.slowdown_left = (self.slowdown_left + time).min(SLOW_TIME_MAX);
         }
     }
 
     /// Converts a tick's elapsed time to service time.
     pub(super) fn service_time(&mut self, elapsed: Duration) -> Duration {
         self.view_age = self.view_age.saturating_add(elapsed);
-        let slow = self.slow.min(elapsed);
-        self.slow -= slow;
+        let slow = self.slowdown_left.min(elapsed);
+        self.slowdown_left -= slow;
         elapsed - slow + slow / SLOWDOWN
     }
 }
@@ -98,7 +98,7 @@ mod tests {
         let tick = |second: u64| {
             before_tick(&mut ticker, second);
             let op = ticker.close(|| RawTime::from_ns(second * 1_000_000_000));
-            drop(ticker.rejected(rsm::Rejection::Busy));
+            drop(ticker.on_rejected(rsm::Rejection::Busy));
             let Some(Op::Tick { elapsed_us, .. }) = op else { panic!("{op:?}") };
             elapsed_us
         };

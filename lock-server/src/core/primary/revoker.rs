@@ -50,7 +50,7 @@ pub enum RevokerEvent {
     /// A connection has attached the session.
     Connected(SessionId),
     /// The call with this number to this session has completed.
-    Ended(SessionId, u64),
+    CallEnded(SessionId, u64),
 }
 
 /// What the driver has to do for the revoker.
@@ -70,12 +70,12 @@ pub enum Action {
         limit: usize,
     },
     /// Call [`pages`], and then [`Revoker::looked`] before anything else.
-    Look(Vec<Wanted>),
+    ReadPages(Vec<PageRequest>),
 }
 
 /// A page of a session's revokes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct PageRequest {
     /// Session whose revokes are wanted.
     pub session: SessionId,
     /// The last name of the previous page; `None` for the first page.
@@ -85,10 +85,10 @@ pub struct Wanted {
 /// The revoker.
 #[derive(Debug, Default)]
 pub struct Revoker {
-    asked: BTreeMap<SessionId, PendingSession>,
+    pending: BTreeMap<SessionId, PendingSession>,
     schedule: BTreeSet<(Duration, SessionId)>,
     /// Sessions with new notices.
-    touched: BTreeSet<SessionId>,
+    sessions_with_unsent: BTreeSet<SessionId>,
     /// Calls to make, each with a page of notices.
     calls: VecDeque<Call>,
     /// Set while all revokes are being derived. Holds the last revoke found, or [`FIRST_PAGE`].
@@ -105,14 +105,14 @@ pub struct Revoker {
 #[derive(Debug)]
 struct PendingSession {
     /// Notices that have not been sent yet.
-    fresh: Vec<Notice>,
+    unsent: Vec<Notice>,
     /// The session's time in `schedule`.
-    look_at: Duration,
-    wait: Duration,
+    check_at: Duration,
+    backoff: Duration,
     /// The last name of the previous page. `None` if the next page is the first one.
     after: Option<LockName>,
     /// The number of the call in flight, and when it counts as lost.
-    flight: Option<(u64, Duration)>,
+    in_flight: Option<(u64, Duration)>,
 }
 
 impl Revoker {
@@ -151,19 +151,19 @@ impl Revoker {
                 }
             }
             RevokerEvent::Connected(session) => self.schedule_check(session, now),
-            RevokerEvent::Ended(session, number) => self.on_call_ended(session, number),
+            RevokerEvent::CallEnded(session, number) => self.on_call_ended(session, number),
         }
     }
 
     /// Allows the next call to the session, with any notices that have arrived in the meantime.
     fn on_call_ended(&mut self, session: SessionId, number: u64) {
         // If this call was given up as lost, a later one may be in flight.
-        if let Some(asked) = self.asked.get_mut(&session)
-            && asked.flight.is_some_and(|(under_way, _)| under_way == number)
+        if let Some(asked) = self.pending.get_mut(&session)
+            && asked.in_flight.is_some_and(|(under_way, _)| under_way == number)
         {
-            asked.flight = None;
+            asked.in_flight = None;
         }
-        self.touched.insert(session);
+        self.sessions_with_unsent.insert(session);
     }
 
     /// Returns the next thing to do. Call this until it returns `None`.
@@ -188,22 +188,22 @@ impl Revoker {
 
         // Scheduled looks, which repeat notices, come after all new work.
         let wanted = self.due_checks(now);
-        if wanted.is_empty() { None } else { Some(Action::Look(wanted)) }
+        if wanted.is_empty() { None } else { Some(Action::ReadPages(wanted)) }
     }
 
     /// The next page of each session whose look is due, for at most [`CHECKED_SESSIONS_MAX`] sessions.
-    fn due_checks(&self, now: Duration) -> Vec<Wanted> {
+    fn due_checks(&self, now: Duration) -> Vec<PageRequest> {
         let due = self.schedule.iter().take_while(|(at, _)| *at <= now).take(CHECKED_SESSIONS_MAX);
         let wanted = due.map(|&(_, session)| {
-            let after = self.asked.get(&session).and_then(|asked| asked.after.clone());
-            Wanted { session, after }
+            let after = self.pending.get(&session).and_then(|asked| asked.after.clone());
+            PageRequest { session, after }
         });
         wanted.collect()
     }
 
     /// The next [`Action::Call`] with unsent notices. It does not need a look at the machine.
     fn next_unsent_call(&mut self, now: Duration) -> Option<Call> {
-        while let Some(session) = self.touched.pop_first() {
+        while let Some(session) = self.sessions_with_unsent.pop_first() {
             if let Some(call) = self.call_with_unsent(now, session) {
                 return Some(call);
             }
@@ -218,15 +218,15 @@ impl Revoker {
 
     /// Reports that the session has no connection. The notices are sent when it connects.
     pub fn not_connected(&mut self, session: SessionId) {
-        if let Some(asked) = self.asked.get_mut(&session) {
-            asked.flight = None;
-            asked.fresh.clear();
+        if let Some(asked) = self.pending.get_mut(&session) {
+            asked.in_flight = None;
+            asked.unsent.clear();
         }
     }
 
     /// Takes the result of [`Action::Derive`], which is `None` if the replica thread was too busy. Some sessions are
     /// then missed, but they get their notices when they connect, and with their keep-alives.
-    pub fn derived(&mut self, now: Duration, revokes: Option<Vec<Revoke>>) {
+    pub fn on_derived(&mut self, now: Duration, revokes: Option<Vec<Revoke>>) {
         let revokes = revokes.unwrap_or_default();
         let is_last = revokes.len() < DERIVE_MAX;
         if self.deriving.is_none() {
@@ -261,9 +261,9 @@ impl Revoker {
     }
 
     /// Takes the result of [`Action::Look`]: a page for each session, or `None` if the replica thread was too busy.
-    pub fn looked(&mut self, now: Duration, wanted: Vec<Wanted>, pages: Option<Vec<Vec<Notice>>>) {
+    pub fn on_pages_read(&mut self, now: Duration, wanted: Vec<PageRequest>, pages: Option<Vec<Vec<Notice>>>) {
         let Some(pages) = pages else {
-            for Wanted { session, .. } in wanted {
+            for PageRequest { session, .. } in wanted {
                 self.schedule_check(session, now + *REPEAT_DELAY.start());
             }
             return;
@@ -275,40 +275,40 @@ impl Revoker {
 
     /// Schedules a look at a session that has a notice. If `notice` is given, it is also sent immediately.
     fn on_notice(&mut self, now: Duration, session: SessionId, notice: Option<Notice>) {
-        self.touched.insert(session);
+        self.sessions_with_unsent.insert(session);
 
         // A new notice must not delay a look that is already scheduled.
         let at = now + *REPEAT_DELAY.start();
-        let at = self.asked.get(&session).map_or(at, |asked| asked.look_at.min(at));
+        let at = self.pending.get(&session).map_or(at, |asked| asked.check_at.min(at));
         self.schedule_check(session, at);
 
-        let Some(asked) = self.asked.get_mut(&session) else { return };
-        asked.wait = *REPEAT_DELAY.start();
+        let Some(asked) = self.pending.get_mut(&session) else { return };
+        asked.backoff = *REPEAT_DELAY.start();
         if let Some(notice) = notice
-            && asked.fresh.len() < UNSENT_MAX
+            && asked.unsent.len() < UNSENT_MAX
         {
-            asked.fresh.push(notice);
+            asked.unsent.push(notice);
         }
     }
 
     /// Reschedules the look at the session to this time.
     fn schedule_check(&mut self, session: SessionId, at: Duration) {
         let new = || PendingSession {
-            fresh: Vec::new(),
-            look_at: at,
-            wait: *REPEAT_DELAY.start(),
+            unsent: Vec::new(),
+            check_at: at,
+            backoff: *REPEAT_DELAY.start(),
             after: None,
-            flight: None,
+            in_flight: None,
         };
-        let asked = self.asked.entry(session).or_insert_with(new);
-        self.schedule.remove(&(asked.look_at, session));
-        asked.look_at = at;
+        let asked = self.pending.entry(session).or_insert_with(new);
+        self.schedule.remove(&(asked.check_at, session));
+        asked.check_at = at;
         self.schedule.insert((at, session));
     }
 
     /// Starts deriving all revokes. Each session that has one is looked at as soon as it is found.
     fn derive_all(&mut self) {
-        self.asked.clear();
+        self.pending.clear();
         self.schedule.clear();
         self.calls.clear();
         self.widely_held.clear();
@@ -318,31 +318,31 @@ impl Revoker {
     /// Returns a call with new notices, or `None` if there are none or another call to the client is in flight. This
     /// method is called again when that call completes.
     fn call_with_unsent(&mut self, now: Duration, session: SessionId) -> Option<Call> {
-        let asked = self.asked.get_mut(&session)?;
-        if asked.fresh.is_empty() || asked.is_in_flight(now) {
+        let asked = self.pending.get_mut(&session)?;
+        if asked.unsent.is_empty() || asked.is_in_flight(now) {
             return None;
         }
-        let rest = asked.fresh.split_off(asked.fresh.len().min(NOTICES_MAX));
-        let notices = std::mem::replace(&mut asked.fresh, rest);
+        let rest = asked.unsent.split_off(asked.unsent.len().min(NOTICES_MAX));
+        let notices = std::mem::replace(&mut asked.unsent, rest);
         self.call(now, session, notices)
     }
 
     fn call(&mut self, now: Duration, session: SessionId, notices: Vec<Notice>) -> Option<Call> {
-        let asked = self.asked.get_mut(&session)?;
+        let asked = self.pending.get_mut(&session)?;
         self.last_call += 1;
-        asked.flight = Some((self.last_call, now + CALL_LOST_TIMEOUT));
+        asked.in_flight = Some((self.last_call, now + CALL_LOST_TIMEOUT));
         Some(Call { session, number: self.last_call, notices })
     }
 
     /// Sends a page of notices. After a full page, the next one follows soon. After the last page, it starts over from
     /// the first, with a delay that doubles each time.
-    fn on_page(&mut self, now: Duration, wanted: &Wanted, notices: Vec<Notice>) {
+    fn on_page(&mut self, now: Duration, wanted: &PageRequest, notices: Vec<Notice>) {
         let session = wanted.session;
         // Only an empty first page shows that the session has no notices left.
         if notices.is_empty() && wanted.after.is_none() {
             return self.forget(session);
         }
-        let Some(asked) = self.asked.get_mut(&session) else { return };
+        let Some(asked) = self.pending.get_mut(&session) else { return };
 
         // Only one call may be in flight, so this page is dropped. The next look reads it again.
         if asked.is_in_flight(now) {
@@ -366,8 +366,8 @@ impl Revoker {
     }
 
     fn forget(&mut self, session: SessionId) {
-        if let Some(asked) = self.asked.remove(&session) {
-            self.schedule.remove(&(asked.look_at, session));
+        if let Some(asked) = self.pending.remove(&session) {
+            self.schedule.remove(&(asked.check_at, session));
         }
     }
 }
@@ -375,19 +375,19 @@ impl Revoker {
 impl PendingSession {
     /// Returns the delay until the next repeat, and doubles it for the one after that.
     fn back_off(&mut self) -> Duration {
-        let wait = self.wait;
-        self.wait = (2 * wait).min(*REPEAT_DELAY.end());
+        let wait = self.backoff;
+        self.backoff = (2 * wait).min(*REPEAT_DELAY.end());
         wait
     }
 
     fn is_in_flight(&self, now: Duration) -> bool {
-        self.flight.is_some_and(|(_, until)| now < until)
+        self.in_flight.is_some_and(|(_, until)| now < until)
     }
 }
 
 /// A page of each session's notices, with at most [`NOTICES_MAX`] of them, for [`Revoker::looked`].
-pub fn pages(machine: &Machine, wanted: &[Wanted]) -> Vec<Vec<Notice>> {
-    let page = |Wanted { session, after }: &Wanted| match after {
+pub fn read_pages(machine: &Machine, wanted: &[PageRequest]) -> Vec<Vec<Notice>> {
+    let page = |PageRequest { session, after }: &PageRequest| match after {
         None => machine.revokes_of(*session, NOTICES_MAX).0,
         Some(last) => {
             let revokes = machine.revokes_after(*session, Some(last), NOTICES_MAX);

@@ -50,35 +50,35 @@ const NOTICES_PER_ANSWER: usize = 2 * NOTICES_MAX;
 #[derive(Debug)]
 pub struct Ticker<A> {
     /// Keep-alives for the next tick, in order of arrival.
-    waiting: Vec<Waiting<A>>,
-    counting: Option<Timekeeping>,
+    waiting: Vec<PendingKeepAlive<A>>,
+    timekeeping: Option<Timekeeping>,
     is_serving: bool,
-    returns: Reconnects,
-    uncommitted: Option<InFlightTick<A>>,
+    reconnects: Reconnects,
+    in_flight: Option<InFlightTick<A>>,
 }
 
 #[derive(Debug)]
-struct Waiting<A> {
+struct PendingKeepAlive<A> {
     keep_alive: KeepAlive,
-    who: A,
+    sender: A,
 }
 
 /// How time is counted while this member is the active primary.
 #[derive(Debug)]
 struct Timekeeping {
     /// The clock reading at which the next tick's elapsed time begins.
-    last: RawTime,
+    last_reading: RawTime,
     /// When the last tick was due.
-    before: Duration,
+    last_due: Duration,
     /// When the next tick is due. `None` until it has been scheduled.
-    next: Option<Duration>,
+    next_due: Option<Duration>,
     /// Whether there are no sessions and no keep-alives.
     is_idle: bool,
 }
 
 impl Timekeeping {
     fn from(now: Duration, since: RawTime) -> Self {
-        Timekeeping { last: since, before: now, next: None, is_idle: false }
+        Timekeeping { last_reading: since, last_due: now, next_due: None, is_idle: false }
     }
 }
 
@@ -86,19 +86,19 @@ impl Timekeeping {
 #[derive(Debug)]
 struct InFlightTick<A> {
     /// Keep-alives in the op that was submitted.
-    taken: Vec<Waiting<A>>,
+    submitted: Vec<PendingKeepAlive<A>>,
     /// Keep-alives for the tick's remaining ops.
-    rest: Vec<Waiting<A>>,
+    rest: Vec<PendingKeepAlive<A>>,
 }
 
 impl<A> Default for Ticker<A> {
     fn default() -> Self {
         Ticker {
             waiting: Vec::new(),
-            counting: None,
+            timekeeping: None,
             is_serving: false,
-            returns: Reconnects::default(),
-            uncommitted: None,
+            reconnects: Reconnects::default(),
+            in_flight: None,
         }
     }
 }
@@ -106,39 +106,39 @@ impl<A> Default for Ticker<A> {
 impl<A> Ticker<A> {
     /// Accepts a keep-alive. The tick op from the next call to [`Ticker::close`] renews its session.
     pub fn take_in(&mut self, keep_alive: KeepAlive, who: A) {
-        self.waiting.push(Waiting { keep_alive, who });
+        self.waiting.push(PendingKeepAlive { keep_alive, sender: who });
     }
 
     /// Called when a new connection has sessions that are older than the view.
     pub(crate) fn on_return(&mut self) {
-        self.returns.on_return();
+        self.reconnects.on_return();
     }
 
     /// Called when a TLS handshake has been queued or running for unusually long. It may belong to a reconnecting
     /// client.
     pub(crate) fn on_handshake_backlog(&mut self) {
-        self.returns.on_backlog();
+        self.reconnects.on_backlog();
     }
 
     /// Called when this member becomes the active primary. Service time counts from `since`, which was read when the
     /// barrier was executed.
     pub fn begin(&mut self, now: Duration, since: RawTime) {
-        let since = match &self.counting {
+        let since = match &self.timekeeping {
             // A tick that was closed after `since` has already counted the time before its own
             // clock reading.
-            Some(earlier) => since.max(earlier.last),
+            Some(earlier) => since.max(earlier.last_reading),
             None => since,
         };
-        self.counting = Some(Timekeeping::from(now, since));
+        self.timekeeping = Some(Timekeeping::from(now, since));
         self.is_serving = true;
-        self.returns.begin_view();
+        self.reconnects.begin_view();
     }
 
     /// Called when this member stops being the active primary. Returns the senders of the keep-alives waiting for the
     /// next tick, which must be rejected. A tick in flight still completes.
     pub fn end(&mut self) -> Vec<A> {
         self.is_serving = false;
-        self.waiting.drain(..).map(|waiting| waiting.who).collect()
+        self.waiting.drain(..).map(|waiting| waiting.sender).collect()
     }
 
     /// When to close the next tick. `None` if a tick is in flight, there are no sessions or keep-alives, or this member
@@ -149,10 +149,10 @@ impl<A> Ticker<A> {
         shortest_lease: Option<Duration>,
         read_clock: impl FnOnce() -> RawTime,
     ) -> Option<Duration> {
-        if !self.is_serving || self.uncommitted.is_some() {
+        if !self.is_serving || self.in_flight.is_some() {
             return None;
         }
-        let counting = self.counting.as_mut()?;
+        let counting = self.timekeeping.as_mut()?;
         if shortest_lease.is_none() && self.waiting.is_empty() {
             counting.is_idle = true;
             return None;
@@ -162,43 +162,43 @@ impl<A> Ticker<A> {
             // Service time stood still and continues from here.
             *counting = Timekeeping::from(now, read_clock());
         }
-        let at = match counting.next {
+        let at = match counting.next_due {
             // The tick comes earlier if a session with a shorter lease has been opened.
             Some(next) => next.min(now + interval),
-            None => (counting.before + interval).max(now),
+            None => (counting.last_due + interval).max(now),
         };
-        counting.next = Some(at);
+        counting.next_due = Some(at);
         Some(at)
     }
 
     /// Closes a tick: takes the keep-alives, then reads the clock. Returns the op, which must be submitted as urgent,
     /// or `None` if a tick is in flight or this member is not the active primary.
     pub fn close(&mut self, read_clock: impl FnOnce() -> RawTime) -> Option<Op> {
-        if !self.is_serving || self.uncommitted.is_some() {
+        if !self.is_serving || self.in_flight.is_some() {
             return None;
         }
-        let counting = self.counting.as_mut()?;
+        let counting = self.timekeeping.as_mut()?;
         let taken = std::mem::take(&mut self.waiting);
         let reading = read_clock();
-        let elapsed = reading.since(counting.last);
-        counting.last = reading;
-        counting.before = counting.next.take().unwrap_or(counting.before);
-        let elapsed = self.returns.service_time(elapsed);
+        let elapsed = reading.since(counting.last_reading);
+        counting.last_reading = reading;
+        counting.last_due = counting.next_due.take().unwrap_or(counting.last_due);
+        let elapsed = self.reconnects.service_time(elapsed);
         Some(self.submit(elapsed, taken))
     }
 
-    fn submit(&mut self, elapsed: Duration, mut taken: Vec<Waiting<A>>) -> Op {
+    fn submit(&mut self, elapsed: Duration, mut taken: Vec<PendingKeepAlive<A>>) -> Op {
         let rest = taken.split_off(taken.len().min(KEEP_ALIVES_PER_OP));
         let keep_alives = taken.iter().map(|waiting| (waiting.keep_alive.session, waiting.keep_alive.floor)).collect();
-        self.uncommitted = Some(InFlightTick { taken, rest });
+        self.in_flight = Some(InFlightTick { submitted: taken, rest });
         Op::Tick { elapsed_us: u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX), keep_alives }
     }
 
     /// Called when the op in flight has been executed. Returns the keep-alives to answer, and the tick's next op to
     /// submit.
-    pub fn executed(&mut self, reply: &[u8]) -> (Renewals<A>, Option<Op>) {
-        let Some(InFlightTick { taken, rest }) = self.uncommitted.take() else {
-            return (Renewals { waiting: Vec::new(), exceptions: None }, None);
+    pub fn on_executed(&mut self, reply: &[u8]) -> (Renewals<A>, Option<Op>) {
+        let Some(InFlightTick { submitted: taken, rest }) = self.in_flight.take() else {
+            return (Renewals { waiting: Vec::new(), special_answers: None }, None);
         };
         let exceptions = match Reply::decode(reply) {
             Ok(Reply::Ticked { gone, .. }) => {
@@ -217,13 +217,13 @@ impl<A> Ticker<A> {
             }
         };
         let next = (!rest.is_empty()).then(|| self.submit(Duration::ZERO, rest));
-        (Renewals { waiting: taken, exceptions }, next)
+        (Renewals { waiting: taken, special_answers: exceptions }, next)
     }
 
     /// Called when the op in flight has been rejected. Returns the refusals to send. After `Busy` there are none, and
     /// the next tick picks up the keep-alives.
-    pub fn rejected(&mut self, rejection: Rejection) -> Vec<(A, Refusal)> {
-        let Some(InFlightTick { taken: mut all, rest }) = self.uncommitted.take() else { return Vec::new() };
+    pub fn on_rejected(&mut self, rejection: Rejection) -> Vec<(A, Refusal)> {
+        let Some(InFlightTick { submitted: mut all, rest }) = self.in_flight.take() else { return Vec::new() };
         all.extend(rest);
         match rejection {
             Rejection::Busy => {
@@ -234,7 +234,7 @@ impl<A> Ticker<A> {
             }
             rejection => {
                 let refusal = refusal_of(rejection);
-                all.into_iter().map(|waiting| (waiting.who, refusal.clone())).collect()
+                all.into_iter().map(|waiting| (waiting.sender, refusal.clone())).collect()
             }
         }
     }
@@ -244,9 +244,9 @@ impl<A> Ticker<A> {
 #[derive(Debug)]
 #[must_use]
 pub struct Renewals<A> {
-    waiting: Vec<Waiting<A>>,
+    waiting: Vec<PendingKeepAlive<A>>,
     /// `None` if the op had an invalid reply.
-    exceptions: Option<SpecialAnswers>,
+    special_answers: Option<SpecialAnswers>,
 }
 
 /// The notices of a session, and whether there are more.
@@ -329,8 +329,8 @@ impl<A> Renewals<A> {
         let notices: BTreeMap<SessionId, Arc<SessionNotices>> =
             self.sessions().into_iter().zip(notices.into_iter().map(Arc::new)).collect();
         let missing = Arc::new((Vec::new(), true));
-        let Renewals { waiting, exceptions } = self;
-        let answer = |Waiting { keep_alive, who }| {
+        let Renewals { waiting, special_answers: exceptions } = self;
+        let answer = |PendingKeepAlive { keep_alive, sender: who }| {
             let KeepAlive { session, stamp, .. } = keep_alive;
             let found = notices.get(&session);
             let answer = match &exceptions {

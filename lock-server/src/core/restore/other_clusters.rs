@@ -20,7 +20,7 @@ pub(crate) struct Answer {
     pub(crate) name: Option<String>,
     pub(crate) activity: Activity,
     /// The addresses in the member's view.
-    pub(crate) listed: Vec<String>,
+    pub(crate) view_addresses: Vec<String>,
 }
 
 /// Whether a cluster can grant a lock without an operator's intervention.
@@ -29,7 +29,7 @@ pub(crate) enum Activity {
     /// The member is not serving.
     Inactive,
     /// The primary is serving, but its wait is paused.
-    StandsStill,
+    Paused,
     /// The member follows a primary that has not answered, so the cluster is presumed active.
     Presumed,
     /// The primary is serving, and its wait is counting down or over.
@@ -53,7 +53,7 @@ impl Activity {
         }
 
         let stands_still = Condition::AwaitsOldMembers.is_reported_by(primary);
-        if stands_still { Activity::StandsStill } else { Activity::Confirmed }
+        if stands_still { Activity::Paused } else { Activity::Confirmed }
     }
 }
 
@@ -145,8 +145,8 @@ fn could_serve_concurrently(answer: &Answer, own: &View) -> bool {
     }
     // Two majorities of the same addresses share a host, and only in that case do rules 3 and 6 hold a restore back.
     let own_addresses: BTreeSet<&String> = own.slots.iter().map(|slot| &slot.address).collect();
-    let has_same_members = own_addresses == answer.listed.iter().collect();
-    answer.is_active() || (answer.activity == Activity::StandsStill && !has_same_members)
+    let has_same_members = own_addresses == answer.view_addresses.iter().collect();
+    answer.is_active() || (answer.activity == Activity::Paused && !has_same_members)
 }
 
 /// An awaited member that is running in another cluster. It forbids a removal even if that cluster is inactive, because
@@ -179,8 +179,8 @@ pub(crate) fn removal_blocker(own: ClusterId, awaited: &[Answer]) -> Option<Runn
     let advice = match other.activity {
         Activity::Confirmed => Advice::KeepActive,
         Activity::Presumed => Advice::AwaitPrimary,
-        Activity::StandsStill if own < other.cluster => Advice::KeepThisRestore(own),
-        Activity::StandsStill => Advice::KeepOtherRestore(other.cluster),
+        Activity::Paused if own < other.cluster => Advice::KeepThisRestore(own),
+        Activity::Paused => Advice::KeepOtherRestore(other.cluster),
         Activity::Inactive => Advice::KeepIfMajorityReturns,
     };
     Some(RunningMember { address: other.address.clone(), advice })
@@ -190,7 +190,7 @@ pub(crate) fn removal_blocker(own: ClusterId, awaited: &[Answer]) -> Option<Runn
 mod tests {
     use rsm::{Kind, Slot};
 
-    use super::Activity::{Confirmed, Inactive, Presumed, StandsStill};
+    use super::Activity::{Confirmed, Inactive, Paused, Presumed};
     use super::*;
 
     const OWN: ClusterId = ClusterId(1);
@@ -219,7 +219,7 @@ mod tests {
             cluster,
             name: Some(name.into()),
             activity,
-            listed: vec!["listed:1".into()],
+            view_addresses: vec!["listed:1".into()],
         }
     }
 
@@ -232,7 +232,7 @@ mod tests {
         let counting = status(Role::Primary, Some("opens no sessions for 9 s: restored from a backup, and leases"));
         let foreign = MemberStatus { cluster: OWN.0, ..counting.clone() };
         let electing = MemberStatus { serving: false, ..counting.clone() };
-        assert_eq!(Activity::of(&backup, Some(&standing)), StandsStill);
+        assert_eq!(Activity::of(&backup, Some(&standing)), Paused);
         assert_eq!(Activity::of(&backup, Some(&counting)), Confirmed);
         for primary in [None, Some(&backup), Some(&foreign), Some(&electing)] {
             assert_eq!(Activity::of(&backup, primary), Presumed, "{primary:?}");
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_member_too_old_to_query_can_block_but_never_allow() {
-        let outdated = |cluster| Answer { name: None, listed: Vec::new(), ..answer(cluster, "", Presumed) };
+        let outdated = |cluster| Answer { name: None, view_addresses: Vec::new(), ..answer(cluster, "", Presumed) };
         assert!(against_restore("locks", &[OWN], &[outdated(OTHER)]).is_some());
         assert!(removal_blocker(OWN, &[outdated(OTHER)]).is_some());
 
@@ -270,12 +270,12 @@ mod tests {
             let answers = others.map(|(id, activity)| answer(ClusterId(id), "locks", activity));
             removal_blocker(ClusterId(own), &answers).expect("another cluster").advice
         };
-        assert_eq!(advice(1, [(2, StandsStill), (3, StandsStill)]), Advice::KeepThisRestore(ClusterId(1)));
-        assert_eq!(advice(2, [(1, StandsStill), (3, StandsStill)]), Advice::KeepOtherRestore(ClusterId(1)));
-        assert_eq!(advice(3, [(2, StandsStill), (1, StandsStill)]), Advice::KeepOtherRestore(ClusterId(1)));
-        assert_eq!(advice(1, [(2, StandsStill), (3, Confirmed)]), Advice::KeepActive);
-        assert_eq!(advice(1, [(2, StandsStill), (3, Presumed)]), Advice::AwaitPrimary);
-        assert_eq!(advice(1, [(1, StandsStill), (3, Inactive)]), Advice::KeepIfMajorityReturns);
+        assert_eq!(advice(1, [(2, Paused), (3, Paused)]), Advice::KeepThisRestore(ClusterId(1)));
+        assert_eq!(advice(2, [(1, Paused), (3, Paused)]), Advice::KeepOtherRestore(ClusterId(1)));
+        assert_eq!(advice(3, [(2, Paused), (1, Paused)]), Advice::KeepOtherRestore(ClusterId(1)));
+        assert_eq!(advice(1, [(2, Paused), (3, Confirmed)]), Advice::KeepActive);
+        assert_eq!(advice(1, [(2, Paused), (3, Presumed)]), Advice::AwaitPrimary);
+        assert_eq!(advice(1, [(1, Paused), (3, Inactive)]), Advice::KeepIfMajorityReturns);
     }
 
     #[test]
@@ -304,9 +304,9 @@ mod tests {
         let found = |answers: &[Answer]| starter.blocking_answer(answers).map(|answer| answer.activity);
         let other = |activity| answer(OTHER, "locks", activity);
         assert_eq!(found(&[other(Inactive)]), None);
-        assert_eq!(found(&[other(StandsStill)]), None);
+        assert_eq!(found(&[other(Paused)]), None);
         for listed in [vec!["other:1".into()], vec!["listed:1".into(), "other:1".into()]] {
-            assert_eq!(found(&[Answer { listed, ..other(StandsStill) }]), Some(StandsStill));
+            assert_eq!(found(&[Answer { view_addresses: listed, ..other(Paused) }]), Some(Paused));
         }
         assert_eq!(found(&[other(Confirmed), other(Presumed), answer(OWN, "locks", Inactive)]), Some(Confirmed));
         assert_eq!(found(&[other(Confirmed), answer(OWN, "locks", Presumed)]), None);

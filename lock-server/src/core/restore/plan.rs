@@ -130,7 +130,7 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     let mut machine = restored.map_err(|problem| Refusal::Unusable(format!("{origin}: {problem}")))?;
 
     // The first op fixes the kind of tokens, which a view would otherwise take from the old state.
-    let op = machine.applied() + 1;
+    let op = machine.applied_op() + 1;
     // `Some` makes fencing tokens follow wall-clock time, and `None` lets them count ops. The floor can be 0, because
     // `into_restored` has already raised the tokens above `last_old_op`.
     let floor = if request.small_tokens { None } else { Some(0) };
@@ -156,7 +156,7 @@ fn choose_tokens(sources: &[Source], old: &Inheritance, request: &Request) -> Re
     let known: Vec<_> = sources.iter().map(|source| source.token).collect();
     // A cluster's first op fixes its kind of tokens, so a state without ops does not reveal it.
     let had_clock_tokens =
-        if old.machine.applied() > 0 { old.machine.has_clock_tokens() } else { request.wants_clock_tokens };
+        if old.machine.applied_op() > 0 { old.machine.has_clock_tokens() } else { request.wants_clock_tokens };
     let choice = TokenChoice {
         floor: request.token_floor,
         is_small: request.small_tokens,
@@ -190,7 +190,7 @@ fn state_time_us(source: &Source, state: &Machine, now_us: u64) -> Option<u64> {
         return None;
     }
 
-    let last_token = state.applied();
+    let last_token = state.applied_op();
     let tokens_show_time = state.has_clock_tokens() && last_token <= now_us;
     source.token.at_us.or(tokens_show_time.then_some(last_token))
 }

@@ -85,7 +85,7 @@ impl Source {
         let last = Viewstamp { view: header.view, op: header.op };
         let state = State::of(snapshot, last).map_err(|problem| format!("{name}: {problem}"))?;
         let at_us = Some(header.taken_us).filter(|taken_us| *taken_us > 0);
-        let token = KnownToken { token: header.op.max(state.machine.applied()), at_us };
+        let token = KnownToken { token: header.op.max(state.machine.applied_op()), at_us };
         let cluster = Some(ClusterId(header.cluster));
         Ok(Source {
             name,
@@ -169,7 +169,7 @@ impl Source {
 
     /// Whether this source belongs to the cluster being restored, which is that of the first of `others` with a state,
     /// or else of the first data directory that records a cluster.
-    pub(crate) fn fits(&self, others: &[Source]) -> bool {
+    pub(crate) fn is_same_cluster(&self, others: &[Source]) -> bool {
         let first = others.iter().find(|source| source.has_state());
         let first = first.or_else(|| others.iter().find(|source| source.cluster.is_some() && !source.is_backup));
         first.is_some_and(|first| first.cluster == self.cluster)
@@ -314,7 +314,7 @@ fn latest_view(sources: &[Source]) -> Option<(u64, Vec<Slot>, bool)> {
     let mut views = Vec::new();
     // A source without a state, such as a witness, can know the latest view.
     for source in sources {
-        if source.fits(sources)
+        if source.is_same_cluster(sources)
             && let Some((number, members)) = &source.members
         {
             views.push((*number, members.clone(), source.is_backup));
@@ -327,7 +327,7 @@ fn latest_view(sources: &[Source]) -> Option<(u64, Vec<Slot>, bool)> {
 fn foreign_members(sources: &[Source]) -> Vec<Vec<Slot>> {
     let mut views = Vec::new();
     for source in sources {
-        if !source.fits(sources)
+        if !source.is_same_cluster(sources)
             && let Some(cluster) = source.cluster
             && let Some((number, members)) = &source.members
         {

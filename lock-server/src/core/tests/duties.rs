@@ -59,7 +59,7 @@ fn a_member_that_stays_primary_in_the_next_view_counts_no_time_twice() {
     let mut primary = Primary::new();
     primary.open(1, 2_000);
     primary.run_until(ms(250));
-    let barrier = primary.reading();
+    let barrier = primary.clock_reading();
     primary.run_until(ms(400));
     primary.ticker.begin(primary.now, barrier);
     primary.now = ms(450);
@@ -140,11 +140,11 @@ fn a_dead_client_expires_even_if_failovers_are_more_frequent_than_its_lease() {
     for _ in 0..100 {
         primary.run_until(primary.now + ms(2_000));
         primary.fail_over();
-        if !primary.machine.lives(session) {
+        if !primary.machine.is_live(session) {
             break;
         }
     }
-    assert!(!primary.machine.lives(session));
+    assert!(!primary.machine.is_live(session));
     let bound = ms(10_000 + 1_000) + 8 * ms(500) + ms(2_000);
     assert!(primary.now <= bound, "{:?}", primary.now);
 }
@@ -160,11 +160,11 @@ fn a_holder_without_a_callback_connection_gets_revokes_with_its_keep_alives() {
     primary.run_until(ms(200));
     let Some(Ok(renewed)) = primary.answer_to(stamp) else { panic!("no answer") };
     assert_matches!(&renewed.notices[..], [Notice::Revoke { token, .. }] if *token == held);
-    assert_eq!(primary.heard(holder), []);
+    assert_eq!(primary.received_notices(holder), []);
     primary.connected.insert(holder);
     primary.revoker.on_event(primary.now, RevokerEvent::Connected(holder));
     primary.deliver_notices();
-    assert_eq!(primary.heard(holder).len(), 1, "and when it connects, at once");
+    assert_eq!(primary.received_notices(holder).len(), 1, "and when it connects, at once");
 }
 
 #[test]
@@ -174,13 +174,13 @@ fn a_revoke_is_repeated_until_the_holder_releases() {
     primary.connected.insert(holder);
     let held = token(&primary.acquire(holder, "a", X));
     assert_eq!(primary.acquire(waiter, "a", X), Outcome::Queued);
-    assert_eq!(primary.heard(holder).len(), 1, "at once");
+    assert_eq!(primary.received_notices(holder).len(), 1, "at once");
     primary.run_until(ms(10_000));
-    let told = primary.heard(holder).len();
+    let told = primary.received_notices(holder).len();
     assert_eq!(told, 1 + 8, "after 0.25, 0.5, 1, 2, 4, 6, 8 and 10 seconds");
     primary.release(holder, "a", held);
     primary.run_until(ms(30_000));
-    assert_eq!(primary.heard(holder).len(), told);
+    assert_eq!(primary.received_notices(holder).len(), told);
     assert_eq!(primary.revoker.due(), None, "nothing is left to look at");
 }
 
@@ -189,7 +189,7 @@ fn a_client_that_does_not_answer_gets_one_call_at_a_time() {
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];
     primary.connected.insert(holder);
-    primary.is_deaf = true;
+    primary.ignores_calls = true;
     for lock in 0..100 {
         primary.acquire(holder, &format!("{lock}"), X);
         primary.acquire(waiter, &format!("{lock}"), X);
@@ -197,7 +197,10 @@ fn a_client_that_does_not_answer_gets_one_call_at_a_time() {
     primary.run_until(ms(1_000));
     assert_eq!(primary.calls.len(), 1);
     primary.run_until(ms(4_000));
-    assert!(primary.calls.len() >= 2 && primary.heard(holder).len() >= 101, "given up, and told all of it then");
+    assert!(
+        primary.calls.len() >= 2 && primary.received_notices(holder).len() >= 101,
+        "given up, and told all of it then"
+    );
 }
 
 #[test]
@@ -206,12 +209,12 @@ fn a_grant_notice_is_repeated_until_it_is_acknowledged_or_too_old() {
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];
     primary.connected.insert(waiter);
-    primary.is_deaf = true;
+    primary.ignores_calls = true;
     let held = token(&primary.acquire(holder, "a", X));
     primary.acquire(waiter, "a", X);
     primary.release(holder, "a", held);
     primary.run_until(ms(60_000));
-    let told = primary.heard(waiter).len();
+    let told = primary.received_notices(waiter).len();
     assert!((4..=10).contains(&told), "{told} times in 15 s");
     assert_eq!(primary.retryer.due(), None);
 }
@@ -227,9 +230,9 @@ fn a_client_that_connects_later_gets_its_grant_notice_until_it_acknowledges() {
     primary.connected.insert(waiter);
     primary.retryer.on_event(primary.now, RetryerEvent::Connected(waiter));
     primary.deliver_notices();
-    assert_eq!(primary.heard(waiter).len(), 1);
+    assert_eq!(primary.received_notices(waiter).len(), 1);
     primary.run_until(ms(20_000));
-    assert_eq!(primary.heard(waiter).len(), 1);
+    assert_eq!(primary.received_notices(waiter).len(), 1);
 }
 
 #[test]
@@ -244,7 +247,7 @@ fn after_a_failover_the_waiter_learns_of_its_grant_by_asking() {
     primary.connected.insert(waiter);
     primary.retryer.on_event(primary.now, RetryerEvent::Connected(waiter));
     primary.run_until(Duration::from_secs(20));
-    assert_eq!(primary.heard(waiter), []);
+    assert_eq!(primary.received_notices(waiter), []);
     assert_eq!(primary.holders("a"), [waiter]);
 }
 
@@ -261,8 +264,11 @@ fn a_holder_of_many_contended_locks_gets_all_revokes_in_pages_and_they_are_repea
     primary.fail_over();
     for _ in 0..2 {
         primary.run_until(primary.now + ms(200));
-        let told: Vec<_> =
-            primary.heard(holder).iter().map(|notice| notice.name().expect("a revoke").as_str().to_owned()).collect();
+        let told: Vec<_> = primary
+            .received_notices(holder)
+            .iter()
+            .map(|notice| notice.name().expect("a revoke").as_str().to_owned())
+            .collect();
         assert!(told == names, "{} names, each once, in three calls", told.len());
         assert_eq!(primary.calls.len(), 3);
         primary.calls.clear();
@@ -280,7 +286,12 @@ fn contended_locks(holders: u128, locks: u64) -> (Primary, Vec<SessionId>) {
     };
     for (&session, mode) in holders.iter().map(|holder| (holder, S)).chain([(wanting, X)]) {
         for number in 1..=locks {
-            primary.number(session, number, number, Command::Acquire { name: name(&format!("{number}")), mode });
+            primary.request_with_number(
+                session,
+                number,
+                number,
+                Command::Acquire { name: name(&format!("{number}")), mode },
+            );
         }
     }
     (primary, holders.to_vec())

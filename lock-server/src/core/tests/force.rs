@@ -30,7 +30,7 @@ fn a_forced_lock_is_blocked_until_its_holder_confirms_with_a_release() {
     let ended = ForcedGrant { session: holder, withheld_ms: Some(2_200) };
     assert_eq!(primary.force("a", held, false), [ended]);
     assert_eq!(primary.force("a", held, false), [ended], "repeating it changes nothing");
-    assert!(primary.heard(holder).contains(&forced("a", held)), "told at once");
+    assert!(primary.received_notices(holder).contains(&forced("a", held)), "told at once");
     primary.run_renewing(primary.now + ms(1_000), &[holder, waiter]);
     primary.sweep();
     assert_eq!(primary.holders("a"), [holder]);
@@ -64,7 +64,7 @@ fn a_forced_lock_passes_on_after_one_lease_and_its_holder_is_notified_until_it_c
     let acquire = primary.acquire(holder, "a", X);
     assert_eq!(acquire, Outcome::AlreadyHeld { token: held, mode: X }, "first it has to confirm");
     let release = Command::Release { name: name("a"), token: held, requeue: Some(X) };
-    assert_eq!(primary.ask(holder, release), Outcome::Released { requeued: Some(Requeued::Queued) });
+    assert_eq!(primary.request(holder, release), Outcome::Released { requeued: Some(Requeued::Queued) });
     assert_eq!(primary.holders("a"), [waiter]);
     assert_eq!(primary.machine.revokes_of(holder, 9).0, []);
 }
@@ -113,17 +113,20 @@ fn requests_for_a_forced_grant_are_refused_and_its_acquire_is_gone() {
     let mut primary = Primary::new();
     let session = primary.open(1, 2_000);
     let acquire = Command::Acquire { name: name("a"), mode: X };
-    let held = token(&primary.number(session, 1, 50, acquire.clone()));
+    let held = token(&primary.request_with_number(session, 1, 50, acquire.clone()));
     primary.force("a", held, false);
     assert_eq!(
-        primary.number(session, 1, 50, acquire.clone()),
+        primary.request_with_number(session, 1, 50, acquire.clone()),
         Outcome::Gone,
         "the client must not take it for a grant"
     );
-    assert_eq!(primary.number(session, 51, 50, acquire), Outcome::BelowFloor);
-    assert_eq!(primary.number(session, 51, 51, Command::Downgrade { name: name("a"), token: held }), Outcome::NotHeld);
+    assert_eq!(primary.request_with_number(session, 51, 50, acquire), Outcome::BelowFloor);
+    assert_eq!(
+        primary.request_with_number(session, 51, 51, Command::Downgrade { name: name("a"), token: held }),
+        Outcome::NotHeld
+    );
     let cancel = Command::Cancel { name: name("a"), acquire: lock_protocol::RequestNumber(50) };
-    assert_eq!(primary.number(session, 51, 52, cancel), Outcome::Cancelled);
+    assert_eq!(primary.request_with_number(session, 51, 52, cancel), Outcome::Cancelled);
     assert_eq!(primary.holders("a"), [], "the cancel of its acquire confirms too");
     assert_eq!(primary.machine.revokes_of(session, 9).0, []);
 }
@@ -173,7 +176,7 @@ fn a_keep_alive_of_a_forced_holder_is_refused_if_the_notice_is_missing() {
     let op = primary.ticker.close(|| RawTime::from_ns(100_000_000)).expect("a tick");
     let reply = primary.apply(&op).encode();
     // `None` stands for a replica thread that was too busy to derive the notices.
-    let (renewals, _) = primary.ticker.executed(&reply);
+    let (renewals, _) = primary.ticker.on_executed(&reply);
     let answers = renewals.answers(None);
     assert_eq!(answers[0], (stamps[0], Err(Refusal::Unknown)));
     assert!(answers[1].1.as_ref().is_ok_and(|renewed| renewed.more));
@@ -187,7 +190,7 @@ fn a_session_at_the_forced_grant_limit_gets_all_notices_and_further_forcing_is_r
     for lock in 0..=FORCED_MAX {
         let number = lock as u64 + 1;
         let acquire = Command::Acquire { name: name(&format!("{lock:03}")), mode: X };
-        last = token(&primary.number(session, number, number, acquire));
+        last = token(&primary.request_with_number(session, number, number, acquire));
         if lock < FORCED_MAX {
             assert_eq!(primary.force(&format!("{lock:03}"), last, true).len(), 1);
         }

@@ -45,9 +45,9 @@ fn run(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, u64) {
             _ => {
                 primary.ticker.end();
                 primary.now += ms(random.below(2 * lease_ms));
-                let renewed = primary.machine.lives(session);
+                let renewed = primary.machine.is_live(session);
                 primary.apply(&Op::Tick { elapsed_us: 0, keep_alives: vec![(session, RequestNumber(1))] });
-                primary.ticker.begin(primary.now, primary.reading());
+                primary.ticker.begin(primary.now, primary.clock_reading());
                 good_until = if renewed { good_until.max(primary.now + lease) } else { good_until };
             }
         }
@@ -55,14 +55,14 @@ fn run(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, u64) {
             let at = sent.iter().find(|(other, _)| *other == stamp).expect("it was sent").1;
             good_until = if answer.is_ok() { good_until.max(at + lease) } else { good_until };
         }
-        if !primary.machine.lives(session) {
+        if !primary.machine.is_live(session) {
             early = early.max(good_until.saturating_sub(primary.now));
             deaths += 1;
             primary.sweep();
             nonce += 1;
             sent.clear();
             primary.ticker.end();
-            primary.ticker.begin(primary.now, primary.reading());
+            primary.ticker.begin(primary.now, primary.clock_reading());
             session = primary.open(nonce, lease_ms);
             good_until = primary.now + lease;
         }
@@ -146,7 +146,7 @@ fn run_forced(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, bool) {
         if knows {
             relies_until = primary.now;
         }
-        if passed || !primary.machine.lives(holder) {
+        if passed || !primary.machine.is_live(holder) {
             return (relies_until.saturating_sub(primary.now), passed);
         }
     }

@@ -36,7 +36,7 @@ use rsm::{Rejection, StateMachine};
 
 use crate::core::machine::{Machine, Op, Reply};
 use crate::core::primary::{
-    Action, Call, RawTime, Retryer, RetryerEvent, Revoker, RevokerEvent, Ticker, news, notices_of, pages,
+    Action, Call, RawTime, Retryer, RetryerEvent, Revoker, RevokerEvent, Ticker, notices_of, read_pages, sort_effects,
 };
 
 pub(crate) const S: Mode = Mode::Shared;
@@ -74,7 +74,7 @@ pub(crate) struct Primary {
     /// Sessions that a connection has attached.
     pub(crate) connected: BTreeSet<SessionId>,
     /// Whether clients leave calls unanswered.
-    pub(crate) is_deaf: bool,
+    pub(crate) ignores_calls: bool,
     /// An injected bug, which changes each op before the machine executes it.
     pub(crate) bug: Option<fn(&mut Op)>,
     op: u64,
@@ -98,7 +98,7 @@ impl Primary {
             visits: Vec::new(),
             calls: Vec::new(),
             connected: BTreeSet::new(),
-            is_deaf: false,
+            ignores_calls: false,
             bug: None,
             op: 0,
             next_number: 1,
@@ -112,11 +112,11 @@ impl Primary {
         }
         self.op += 1;
         let reply = self.machine.apply(self.op, &op.encode());
-        let news = news(self.machine.take_effects());
+        let news = sort_effects(self.machine.take_effects());
         self.revoker.on_event(self.now, RevokerEvent::Revokes(news.revokes));
         let widely_held = news.widely_held.into_iter().map(|(name, _)| name).collect();
         self.revoker.on_event(self.now, RevokerEvent::WidelyHeld(widely_held));
-        if news.has_lost {
+        if news.has_lost_effects {
             self.revoker.on_event(self.now, RevokerEvent::Lost);
         }
         self.revoker.on_event(self.now, RevokerEvent::Notices(news.notices));
@@ -134,7 +134,13 @@ impl Primary {
     }
 
     /// Executes a request with this number, from a client with this floor.
-    pub(crate) fn number(&mut self, session: SessionId, floor: u64, number: u64, command: Command) -> Outcome {
+    pub(crate) fn request_with_number(
+        &mut self,
+        session: SessionId,
+        floor: u64,
+        number: u64,
+        command: Command,
+    ) -> Outcome {
         let request = Request { number: RequestNumber(number), command };
         match self.apply(&Op::Request { session, floor: RequestNumber(floor), request }) {
             Reply::Outcome(outcome) => outcome,
@@ -142,17 +148,17 @@ impl Primary {
         }
     }
 
-    pub(crate) fn ask(&mut self, session: SessionId, command: Command) -> Outcome {
+    pub(crate) fn request(&mut self, session: SessionId, command: Command) -> Outcome {
         self.next_number += 1;
-        self.number(session, 1, self.next_number - 1, command)
+        self.request_with_number(session, 1, self.next_number - 1, command)
     }
 
     pub(crate) fn acquire(&mut self, session: SessionId, text: &str, mode: Mode) -> Outcome {
-        self.ask(session, Command::Acquire { name: name(text), mode })
+        self.request(session, Command::Acquire { name: name(text), mode })
     }
 
     pub(crate) fn release(&mut self, session: SessionId, text: &str, token: FencingToken) -> Outcome {
-        self.ask(session, Command::Release { name: name(text), token, requeue: None })
+        self.request(session, Command::Release { name: name(text), token, requeue: None })
     }
 
     /// Forcibly releases a lock.
@@ -187,18 +193,18 @@ impl Primary {
     }
 
     /// The current clock reading.
-    pub(crate) fn reading(&self) -> RawTime {
+    pub(crate) fn clock_reading(&self) -> RawTime {
         RawTime::from_ns(u64::try_from(self.now.as_nanos()).expect("some minutes"))
     }
 
     pub(crate) fn due(&mut self) -> Option<Duration> {
-        let reading = self.reading();
+        let reading = self.clock_reading();
         self.ticker.due(self.now, self.machine.shortest_lease(), || reading)
     }
 
     /// Closes the tick that is due.
     pub(crate) fn close(&mut self) -> Option<Op> {
-        let reading = self.reading();
+        let reading = self.clock_reading();
         self.ticker.close(|| reading)
     }
 
@@ -207,7 +213,7 @@ impl Primary {
         let mut next = Some(op);
         while let Some(op) = next {
             let reply = self.apply(&op).encode();
-            let (renewals, more) = self.ticker.executed(&reply);
+            let (renewals, more) = self.ticker.on_executed(&reply);
             let sessions = renewals.sessions();
             let mut notices = Vec::new();
             while notices.len() < sessions.len() {
@@ -222,7 +228,7 @@ impl Primary {
 
     /// Rejects the tick in flight.
     pub(crate) fn reject(&mut self, rejection: Rejection) {
-        let refused = self.ticker.rejected(rejection);
+        let refused = self.ticker.on_rejected(rejection);
         self.answers.extend(refused.into_iter().map(|(stamp, refusal)| (stamp, Err(refusal))));
     }
 
@@ -256,7 +262,7 @@ impl Primary {
     /// When the session dies if it sends no more keep-alives, to a resolution of 10 ms.
     pub(crate) fn expiry_time(&mut self, session: SessionId) -> Duration {
         let end = self.now + Duration::from_secs(120);
-        while self.machine.lives(session) && self.now < end {
+        while self.machine.is_live(session) && self.now < end {
             self.run_until(self.now + ms(10));
         }
         self.now
@@ -271,7 +277,7 @@ impl Primary {
         self.answers.extend(refused.into_iter().map(|stamp| (stamp, Err(Refusal::ViewChanging))));
         self.machine = machine;
         self.ticker = Ticker::default();
-        self.ticker.begin(self.now, self.reading());
+        self.ticker.begin(self.now, self.clock_reading());
         self.revoker.on_event(self.now, RevokerEvent::Stopped);
         self.retryer.on_event(self.now, RetryerEvent::Stopped);
         self.revoker.on_event(self.now, RevokerEvent::Serving);
@@ -288,17 +294,17 @@ impl Primary {
                     let number = call.number;
                     if !self.call(call) {
                         self.revoker.not_connected(session);
-                    } else if !self.is_deaf {
-                        self.revoker.on_event(self.now, RevokerEvent::Ended(session, number));
+                    } else if !self.ignores_calls {
+                        self.revoker.on_event(self.now, RevokerEvent::CallEnded(session, number));
                     }
                 }
                 Action::Derive { after, limit } => {
                     let revokes = self.machine.outstanding_revokes(after.as_ref(), limit);
-                    self.revoker.derived(self.now, Some(revokes));
+                    self.revoker.on_derived(self.now, Some(revokes));
                 }
-                Action::Look(wanted) => {
-                    let pages = pages(&self.machine, &wanted);
-                    self.revoker.looked(self.now, wanted, Some(pages));
+                Action::ReadPages(wanted) => {
+                    let pages = read_pages(&self.machine, &wanted);
+                    self.revoker.on_pages_read(self.now, wanted, Some(pages));
                 }
             }
         }
@@ -307,8 +313,8 @@ impl Primary {
             let number = call.number;
             if !self.call(call) {
                 self.retryer.not_connected(self.now, session);
-            } else if !self.is_deaf {
-                let ended = RetryerEvent::Ended { session, number, acknowledged: true };
+            } else if !self.ignores_calls {
+                let ended = RetryerEvent::CallEnded { session, number, acknowledged: true };
                 self.retryer.on_event(self.now, ended);
             }
         }
@@ -323,7 +329,7 @@ impl Primary {
     }
 
     /// The notices that the session received on its connection.
-    pub(crate) fn heard(&self, session: SessionId) -> Vec<Notice> {
+    pub(crate) fn received_notices(&self, session: SessionId) -> Vec<Notice> {
         let calls = self.calls.iter().filter(|call| call.session == session);
         calls.flat_map(|call| call.notices.clone()).collect()
     }

@@ -7,9 +7,9 @@ use crate::core::machine::{Op, Reply};
 
 /// A new session asks for this weight out of a limit of 3.
 fn acquire(primary: &mut Primary, weight: u32) -> Outcome {
-    let session = primary.open(primary.machine.applied().into(), 60_000);
+    let session = primary.open(primary.machine.applied_op().into(), 60_000);
     let size = PermitSize::new(3, weight).expect("within the limit");
-    primary.ask(session, Command::AcquirePermit { name: name("a"), size, wait: true })
+    primary.request(session, Command::AcquirePermit { name: name("a"), size, wait: true })
 }
 
 #[test]

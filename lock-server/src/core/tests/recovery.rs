@@ -85,9 +85,9 @@ fn dead_holder_and_waiter() -> (Primary, [SessionId; 4], FencingToken) {
 fn l25_the_locks_of_a_dead_session_pass_on_after_a_live_session_has_recovered_it() {
     let (mut primary, [dead, waiter, first, second], held) = dead_holder_and_waiter();
     assert_eq!((primary.holders("a"), primary.assigned_recoveries(second)), (vec![dead], vec![]));
-    assert_eq!(primary.machine.retained_counts(), RetainedCounts { recovery: 1, ..RetainedCounts::default() });
+    assert_eq!(primary.machine.retained_counts(), RetainedCounts { awaiting_recovery: 1, ..RetainedCounts::default() });
     let right = primary.recovery_of(first, dead).expect("the lowest is told");
-    let told = primary.heard(first);
+    let told = primary.received_notices(first);
     assert_matches!(&told[..], [Notice::Recover(told), ..] if told.session == dead && told.token == right);
     let stamp = primary.keep_alive(first);
     primary.run_until(primary.now + ms(200));
@@ -169,7 +169,10 @@ fn l25_after_all_sessions_have_declined_only_a_new_session_is_asked_for_a_while(
         assert_eq!(primary.report(mate, dead, right, Recovered), REFUSED);
     }
     assert_eq!((primary.assigned_recoveries(first), primary.assigned_recoveries(second)), (vec![], vec![]));
-    assert_eq!(primary.machine.retained_counts(), RetainedCounts { recoverer: 1, ..RetainedCounts::default() });
+    assert_eq!(
+        primary.machine.retained_counts(),
+        RetainedCounts { awaiting_recoverer: 1, ..RetainedCounts::default() }
+    );
     let third = primary.open_in_group(9, 3_600_000);
     let right = primary.recovery_of(third, dead).expect("it is told at once");
     assert_eq!(primary.report(third, dead, right, Declined), ACCEPTED);
@@ -253,7 +256,7 @@ fn l10_a_plain_close_is_refused_if_the_session_requires_a_recovery() {
     let held = token(&primary.acquire(session, "a", X));
     primary.acquire(waiter, "a", X);
     assert_matches!(primary.apply(&Op::Close { session }), Reply::Refused(_));
-    assert_eq!((primary.holders("a"), primary.machine.lives(session)), (vec![session], true));
+    assert_eq!((primary.holders("a"), primary.machine.is_live(session)), (vec![session], true));
     assert_eq!(primary.apply(&Op::End { session, end: SessionEnd::Flushed }), Reply::Closed);
     assert_eq!((primary.holders("a"), primary.retained()), (vec![waiter], vec![]));
     let [idle, helper] = [primary.open_in_group(3, 2_000), primary.open_with(4, 2_000, 0, false)];
@@ -333,7 +336,7 @@ fn l25_a_session_that_held_only_shared_locks_needs_no_recovery() {
         let reader = primary.open_in_group(2, 2_000);
         let [shared, exclusive] = ["a", "b"].map(|text| token(&primary.acquire(reader, text, X)));
         for (text, token) in [("a", shared), ("b", exclusive)] {
-            primary.ask(reader, Command::Downgrade { name: name(text), token });
+            primary.request(reader, Command::Downgrade { name: name(text), token });
         }
         if dies {
             primary.expiry_time(reader);

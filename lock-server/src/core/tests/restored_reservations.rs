@@ -21,6 +21,6 @@ fn l44_a_restored_cluster_does_not_guarantee_a_lock_twice() {
 fn is_guaranteed(machine: &mut Machine, lock: &str, holder: &str) -> bool {
     let take = Take { wants_promise: true, ..Take::new(vec![name(lock)], holder, Term::Ms(5_000)) };
     let op = Op::Reservation { call: ReservationCall::Take(Box::new(take)), owner: String::new(), quota: None };
-    let reply = Reply::decode(&machine.apply(machine.applied() + 1, &op.encode())).expect("replies decode");
+    let reply = Reply::decode(&machine.apply(machine.applied_op() + 1, &op.encode())).expect("replies decode");
     matches!(reply, Reply::Reservation(Ok(ReservationAnswer::Reserved(reserved))) if reserved.promise_ms.is_some())
 }

@@ -42,7 +42,7 @@ fn l4_time_under_another_primary_is_counted_once() {
     primary.now += ms(60_000);
     primary.apply(&Op::Tick { elapsed_us: 0, keep_alives: vec![(session, RequestNumber(1))] });
     let renewed = primary.now;
-    primary.ticker.begin(primary.now, primary.reading());
+    primary.ticker.begin(primary.now, primary.clock_reading());
     assert!(primary.expiry_time(session) >= renewed + ms(2_000));
 }
 
@@ -110,9 +110,9 @@ fn l20_a_repeated_acquire_does_not_take_the_lock_again() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let acquire = Command::Acquire { name: name("a"), mode: X };
-    let held = token(&primary.number(session, 1, 1, acquire.clone()));
-    primary.number(session, 1, 2, Command::Release { name: name("a"), token: held, requeue: None });
-    primary.number(session, 1, 1, acquire);
+    let held = token(&primary.request_with_number(session, 1, 1, acquire.clone()));
+    primary.request_with_number(session, 1, 2, Command::Release { name: name("a"), token: held, requeue: None });
+    primary.request_with_number(session, 1, 1, acquire);
     assert!(primary.holders("a").is_empty());
 }
 
@@ -122,9 +122,9 @@ fn l20_a_request_below_the_floor_is_not_executed() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let acquire = Command::Acquire { name: name("a"), mode: X };
-    let held = token(&primary.number(session, 1, 1, acquire.clone()));
-    primary.number(session, 3, 3, Command::Release { name: name("a"), token: held, requeue: None });
-    primary.number(session, 1, 1, acquire);
+    let held = token(&primary.request_with_number(session, 1, 1, acquire.clone()));
+    primary.request_with_number(session, 3, 3, Command::Release { name: name("a"), token: held, requeue: None });
+    primary.request_with_number(session, 1, 1, acquire);
     assert!(primary.holders("a").is_empty());
 }
 
@@ -136,9 +136,9 @@ fn l20_a_repeated_release_gets_the_same_answer_after_a_snapshot() {
     let session = primary.open(1, 60_000);
     let held = token(&primary.acquire(session, "a", X));
     let release = Command::Release { name: name("a"), token: held, requeue: None };
-    let first = primary.number(session, 1, 9, release.clone());
+    let first = primary.request_with_number(session, 1, 9, release.clone());
     primary.fail_over();
-    assert_eq!(primary.number(session, 1, 9, release), first);
+    assert_eq!(primary.request_with_number(session, 1, 9, release), first);
 }
 
 /// L11: a grant notice is lost, and the waiter asks again.
@@ -148,9 +148,9 @@ fn l11_a_repeated_acquire_is_no_longer_queued_after_its_grant() {
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];
     let held = token(&primary.acquire(holder, "a", X));
     let acquire = Command::Acquire { name: name("a"), mode: X };
-    primary.number(waiter, 1, 50, acquire.clone());
+    primary.request_with_number(waiter, 1, 50, acquire.clone());
     primary.release(holder, "a", held);
-    assert_ne!(primary.number(waiter, 1, 50, acquire), Outcome::Queued);
+    assert_ne!(primary.request_with_number(waiter, 1, 50, acquire), Outcome::Queued);
 }
 
 /// L12: a cancel overtakes its acquire.
@@ -158,8 +158,8 @@ fn l11_a_repeated_acquire_is_no_longer_queued_after_its_grant() {
 fn l12_an_acquire_overtaken_by_its_cancel_is_not_granted() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
-    primary.number(session, 1, 2, Command::Cancel { name: name("a"), acquire: RequestNumber(1) });
-    primary.number(session, 1, 1, Command::Acquire { name: name("a"), mode: X });
+    primary.request_with_number(session, 1, 2, Command::Cancel { name: name("a"), acquire: RequestNumber(1) });
+    primary.request_with_number(session, 1, 1, Command::Acquire { name: name("a"), mode: X });
     assert!(primary.holders("a").is_empty());
 }
 
@@ -168,8 +168,8 @@ fn l12_an_acquire_overtaken_by_its_cancel_is_not_granted() {
 fn l12_a_cancel_releases_the_grant_of_its_acquire() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
-    primary.number(session, 1, 1, Command::Acquire { name: name("a"), mode: X });
-    primary.number(session, 1, 2, Command::Cancel { name: name("a"), acquire: RequestNumber(1) });
+    primary.request_with_number(session, 1, 1, Command::Acquire { name: name("a"), mode: X });
+    primary.request_with_number(session, 1, 2, Command::Cancel { name: name("a"), acquire: RequestNumber(1) });
     assert!(primary.holders("a").is_empty());
 }
 
@@ -212,7 +212,7 @@ fn l15_a_reader_cannot_upgrade_while_another_reader_holds_the_lock() {
     let [writer, reader] = [1, 2].map(|nonce| primary.open(nonce, 60_000));
     let token = token(&primary.acquire(writer, "a", S));
     primary.acquire(reader, "a", S);
-    assert_eq!(primary.ask(writer, Command::Upgrade { name: name("a"), token }), Outcome::NotUpgraded);
+    assert_eq!(primary.request(writer, Command::Upgrade { name: name("a"), token }), Outcome::NotUpgraded);
 }
 
 /// A writer waits for a reader's lock. Then a third session asks for a lock set that contains the
@@ -224,7 +224,7 @@ fn l19_a_lock_set_does_not_overtake_an_exclusive_waiter() {
     primary.acquire(reader, "a", S);
     primary.acquire(writer, "a", X);
     let set = LockSet::new([(name("a"), S), (name("b"), S)]).expect("two locks");
-    assert_eq!(primary.ask(third, Command::AcquireAll { set }), Outcome::Queued);
+    assert_eq!(primary.request(third, Command::AcquireAll { set }), Outcome::Queued);
 }
 
 /// A late release of an earlier grant arrives.
@@ -284,7 +284,7 @@ fn l16_a_lost_revoke_is_repeated() {
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];
     primary.connected.insert(holder);
-    primary.is_deaf = true;
+    primary.ignores_calls = true;
     let held = token(&primary.acquire(holder, "a", X));
     primary.acquire(waiter, "a", X);
     primary.run_renewing(primary.now + ms(5_000), &[holder, waiter]);
@@ -325,7 +325,7 @@ fn a_revoke_names_the_grant_of_its_own_session() {
 /// How many times the holder was asked to give up this grant, by a call or a keep-alive response.
 fn revoke_count(primary: &Primary, session: SessionId, grant: FencingToken) -> usize {
     let renewed = primary.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let notices = renewed.flat_map(|renewed| renewed.notices.clone()).chain(primary.heard(session));
+    let notices = renewed.flat_map(|renewed| renewed.notices.clone()).chain(primary.received_notices(session));
     notices.filter(|notice| matches!(notice, Notice::Revoke { token, .. } if *token == grant)).count()
 }
 

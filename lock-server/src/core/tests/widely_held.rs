@@ -49,7 +49,7 @@ fn all_revokes_are_found_even_if_events_are_constantly_lost() {
         revoker.on_event(ms(0), RevokerEvent::Lost);
         let of = |session| Revoke { session, name: name("a"), token: FencingToken(1), target: None };
         let revokes = if page == 3 { Vec::new() } else { vec![of(SessionId(page)); limit] };
-        revoker.derived(ms(0), Some(revokes));
+        revoker.on_derived(ms(0), Some(revokes));
     }
     assert_eq!(found, [None, Some(1), Some(2), None], "to the end, and then anew");
 }

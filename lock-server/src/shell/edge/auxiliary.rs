@@ -26,7 +26,7 @@ impl Service {
             }
             AuxiliaryCall::PreferredPrimaries => Ok(AuxiliaryAnswer::PreferredPrimaries(self.edge.preferred.ids())),
             AuxiliaryCall::BackupView => {
-                self.caller.may(Action::Backup, "")?;
+                self.caller.authorize(Action::Backup, "")?;
                 Ok(AuxiliaryAnswer::BackupView(self.edge.backups.view()))
             }
             AuxiliaryCall::Forwards => Ok(AuxiliaryAnswer::Forwards(self.edge.forwards)),
@@ -61,13 +61,13 @@ impl Service {
         level.has_rejected_rules = access.is_some_and(Access::is_rejected);
         level.authorities_fingerprint = tls.map(Tls::authorities_fingerprint);
         level.has_rejected_tls = tls.is_some_and(Tls::is_rejected);
-        level.listable_prefixes = self.caller.listable();
+        level.listable_prefixes = self.caller.listable_prefixes();
         Ok(level)
     }
 
     /// Switches to clock tokens if this member's settings allow them.
     async fn upgrade(&self) -> Result<Level, Refusal> {
-        self.caller.may(Action::Members, "")?;
+        self.caller.authorize(Action::Members, "")?;
         self.confirm_primary().await?;
         let can_upgrade = self.edge.handle.visit(|application: &mut LockApplication| application.can_upgrade()).await;
         if can_upgrade.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))? {

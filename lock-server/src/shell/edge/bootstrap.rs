@@ -20,7 +20,7 @@ impl Service {
 
     /// `code` is empty if the operator did not provide one.
     pub(super) async fn on_allow_bootstrap(&self, code: String) -> Result<(), Refusal> {
-        self.caller.may(Action::Members, "")?;
+        self.caller.authorize(Action::Members, "")?;
         let has_cluster = self.edge.handle.status().view.is_some();
         let allow = move |application: &mut LockApplication| {
             application.settings().check_bootstrap_code(&code).map_err(str::to_owned)?;

@@ -9,7 +9,7 @@ use crate::core::primary::answers;
 
 impl Service {
     pub(super) async fn on_end_session(&self, session: SessionId, now: bool) -> Result<Evicted, Refusal> {
-        self.caller.may(Action::ForceRelease, "")?;
+        self.caller.authorize(Action::ForceRelease, "")?;
         // Each op removes the session from more queues, and it joins no new ones.
         loop {
             let Some(answer) = answers::evicted(&self.submit_one(Op::Evict { session, now }).await?)? else { continue };

@@ -33,7 +33,7 @@ impl Service {
     }
 
     pub(super) async fn on_delete_mark(&self, name: LockName, token: FencingToken) -> Result<Option<Mark>, Refusal> {
-        self.caller.may(Action::ForceRelease, name.as_str())?;
+        self.caller.authorize(Action::ForceRelease, name.as_str())?;
         let _turn = self.query_turn().await;
         let deleted = answers::deleted_mark(&self.submit_one(Op::DeleteMark { name, token }).await?)?;
         if let Some(mark) = &deleted {
@@ -47,7 +47,7 @@ impl Service {
         prefix: String,
         after: Option<LockName>,
     ) -> Result<DeletedMarks, Refusal> {
-        self.caller.may(Action::ForceRelease, &prefix)?;
+        self.caller.authorize(Action::ForceRelease, &prefix)?;
         let op = Op::DeleteMarks { prefix: prefix.clone(), after };
         let deleted = answers::deleted_marks(&self.submit_one(op).await?)?;
         if deleted.count > 0 {
@@ -58,7 +58,7 @@ impl Service {
 
     async fn check_mark(&self, mark: &SetMark) -> Result<(), Refusal> {
         self.check_owner(mark.session).await?;
-        self.caller.may(Action::Acquire, mark.name.as_str())?;
+        self.caller.authorize(Action::Acquire, mark.name.as_str())?;
         // Only the primary knows the cluster's time.
         self.edge.wait_for_primary().await;
         self.edge.check_serving()?;
@@ -82,7 +82,7 @@ impl Service {
     fn redact_runner(&self, mut begun: Begun) -> Begun {
         let taken = if let Marked::Taken(mark) = &mut begun.marked { Some(mark) } else { None };
         for mark in taken.into_iter().chain(begun.latest.as_mut().map(|job| &mut job.run)) {
-            if self.caller.may(Action::List, mark.name.as_str()).is_err() {
+            if self.caller.authorize(Action::List, mark.name.as_str()).is_err() {
                 mark.session = SessionId(0);
                 mark.client = String::new();
                 mark.host = String::new();

@@ -15,12 +15,14 @@ impl Service {
     pub(super) async fn on_list(&self, listing: Listing) -> Result<Listed, Refusal> {
         let target = match &listing {
             Listing::Permits { prefix, .. } | Listing::Marks { prefix, .. } | Listing::Waits { prefix, .. } => prefix,
-            Listing::Sessions { after } if self.caller.listable().first().is_some_and(|first| !first.is_empty()) => {
+            Listing::Sessions { after }
+                if self.caller.listable_prefixes().first().is_some_and(|first| !first.is_empty()) =>
+            {
                 return self.own_sessions(*after).await;
             }
             Listing::Sessions { .. } => "",
         };
-        self.caller.may(Action::List, target)?;
+        self.caller.authorize(Action::List, target)?;
         let is_watch = matches!(listing, Listing::Permits { watch: true, .. });
         let _watch = if is_watch { Some(self.begin_watch(Kind::Permits, target).await?) } else { None };
         self.read_page(move |application| application.list(&listing)).await?
@@ -41,22 +43,22 @@ impl Service {
     }
 
     pub(super) async fn on_jobs(&self, prefix: String, after: Option<LockName>) -> Result<Page<Job>, Refusal> {
-        self.caller.may(Action::List, &prefix)?;
+        self.caller.authorize(Action::List, &prefix)?;
         self.read_page(move |application| application.machine().jobs(&prefix, after.as_ref())).await
     }
 
     pub(super) async fn on_parked(&self, prefix: String, after: Option<LockName>) -> Result<Page<ParkedLock>, Refusal> {
-        self.caller.may(Action::List, &prefix)?;
+        self.caller.authorize(Action::List, &prefix)?;
         self.read_page(move |application| application.machine().parked(&prefix, after.as_ref())).await
     }
 
     pub(super) async fn on_owned_sessions(&self, after: Option<SessionId>) -> Result<Page<OwnedSession>, Refusal> {
-        self.caller.may(Action::List, "")?;
+        self.caller.authorize(Action::List, "")?;
         self.read_page(move |application| application.machine().owned_sessions(after)).await
     }
 
     pub(super) async fn on_nestings(&self, prefix: String, after: Option<SessionId>) -> Result<Page<Nesting>, Refusal> {
-        self.caller.may(Action::List, &prefix)?;
+        self.caller.authorize(Action::List, &prefix)?;
         self.read_page(move |application| application.machine().nestings(after)).await
     }
 

@@ -35,7 +35,7 @@ use tracing::Span;
 use wire::Connection;
 
 use crate::core::primary::{RawTime, RetryerEvent, RevokerEvent};
-use crate::shell::application::{LockApplication, Pulse};
+use crate::shell::application::{LockApplication, StateSummary};
 use crate::shell::backup::Backups;
 use crate::shell::bindings::Bindings;
 use crate::shell::callbacks::Callbacks;
@@ -74,7 +74,7 @@ pub(crate) struct Edge {
     pub(crate) members: Arc<MemberWatch>,
     /// Limits queries to [`QUERIES_MAX`], so that the replica thread has time left for other requests.
     pub(crate) queries: Semaphore,
-    pub(crate) pulse: watch::Receiver<Pulse>,
+    pub(crate) state_summary: watch::Receiver<StateSummary>,
     pub(crate) watches: Arc<Watches>,
     pub(crate) revoker: Outlet<RevokerEvent>,
     pub(crate) retryer: Outlet<RetryerEvent>,
@@ -177,7 +177,7 @@ impl Clients for Edge {
         let edge = Arc::clone(self);
         let seat = Arc::new(self.seats.seat());
         let rounds = self.rounds.for_current_thread(&self.handle);
-        let (listed, closed_as_spare) = self.resources.spares.list(Arc::clone(&seat));
+        let (listed, closed_as_spare) = self.resources.spares.register(Arc::clone(&seat));
         let mailbox = Arc::default();
         let visitor = Arc::new(ConnectionState {
             edge,
@@ -213,7 +213,7 @@ impl Clients for Edge {
         // Every other call gets a handler. `Added` holds the calls that are not part of the `LockService` trait. The
         // first `serve` creates tarpc's dispatcher for that trait, and the second one executes the request.
         let answer = |context, request, call| {
-            let service = Service { visitor: Arc::clone(&visitor), call };
+            let service = Service { connection_state: Arc::clone(&visitor), call };
             let visitor = &visitor;
             let under_way = listed.begin_call();
             async move {
@@ -275,13 +275,13 @@ impl Edge {
     /// its own.
     fn bind(&self, session: SessionId, names: CertificateNames) {
         self.owners.lock().insert(session, names);
-        self.owners.tidy(&self.handle);
+        self.owners.prune_if_due(&self.handle);
     }
 
     /// Number of sessions that existed when this member became the active primary, for as long as they may still
     /// reconnect.
     fn inherited_sessions(&self) -> usize {
-        let serving = self.pulse.borrow().serving;
+        let serving = self.state_summary.borrow().serving;
         serving
             .filter(|serving| RawTime::now().since(serving.since) < RECONNECT_WINDOW)
             .map_or(0, |serving| serving.sessions)
@@ -326,6 +326,6 @@ impl Edge {
 
     /// The refusal for a request that needs an active primary, or `None` if this member is one.
     fn not_serving_refusal(&self) -> Option<Refusal> {
-        self.pulse.borrow().serving.is_none().then(|| not_serving(&self.handle))
+        self.state_summary.borrow().serving.is_none().then(|| not_serving(&self.handle))
     }
 }

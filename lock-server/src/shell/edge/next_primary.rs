@@ -29,7 +29,7 @@ impl Edge {
     /// It first waits briefly for the next view, because a client often notices that a primary is gone before this
     /// member does, and would be sent back to it.
     pub(super) async fn wait_for_next_primary(&self) {
-        if self.pulse.borrow().serving.is_some() {
+        if self.state_summary.borrow().serving.is_some() {
             return;
         }
         let both = async {
@@ -47,7 +47,9 @@ impl Edge {
     /// Whether this member has not heard from its view's primary, and that view is not new. The member may be cut off,
     /// so it must not send clients to that primary, where the clients of a large cluster would wait for a long time.
     pub(super) fn is_primary_silent(&self) -> bool {
-        self.pulse.borrow().serving.is_none() && !self.handle.status().serving && self.handle.view_age() >= NEW_VIEW_AGE
+        self.state_summary.borrow().serving.is_none()
+            && !self.handle.status().serving
+            && self.handle.view_age() >= NEW_VIEW_AGE
     }
 
     async fn wait_for_next_view(&self) {
@@ -62,7 +64,7 @@ impl Edge {
     /// Waits while the primary has failed and the next one is not active yet. Otherwise every client would keep polling
     /// all members, and would find the next primary late.
     pub(super) async fn wait_for_primary(&self) {
-        if self.pulse.borrow().serving.is_none() {
+        if self.state_summary.borrow().serving.is_none() {
             let mut changes = self.handle.status_changes();
             // A backup still counts as serving for a moment after its primary's connection has closed.
             let known =
@@ -82,12 +84,12 @@ impl Edge {
 
     /// Maximum wait for the next primary.
     fn wait_limit(&self) -> Duration {
-        let lease = self.pulse.borrow().shortest_lease;
+        let lease = self.state_summary.borrow().shortest_lease;
         lease.map_or(NEXT_PRIMARY_WAIT_MAX, |lease| NEXT_PRIMARY_WAIT_MAX.min(lease / NEXT_PRIMARY_LEASE_DIVISOR))
     }
 
     fn attach_limit(&self) -> Duration {
-        let lease = self.pulse.borrow().shortest_lease;
+        let lease = self.state_summary.borrow().shortest_lease;
         lease.map_or(ATTACH_WAIT_MAX, |lease| ATTACH_WAIT_MAX.min(lease / ATTACH_LEASE_DIVISOR))
     }
 }

@@ -9,7 +9,7 @@ use crate::core::primary::answers;
 
 impl Service {
     pub(super) async fn on_force_permit(&self, force: ForceRelease) -> Result<Vec<ForcedGrant>, Refusal> {
-        self.caller.may(Action::ForceRelease, force.name.as_str())?;
+        self.caller.authorize(Action::ForceRelease, force.name.as_str())?;
         let name = force.name.clone();
         let op = force.token.0;
         let _turn = self.query_turn().await;

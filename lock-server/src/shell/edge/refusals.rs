@@ -38,12 +38,12 @@ impl Refusals {
             Err(Refusal::Invalid(reason)) if ExceededQuota::parse(reason).is_some() => self.log(reason),
             _ => {}
         }
-        self.counters.answer(answer).map_err(|refusal| self.hide_hint_if_forwarded(refusal))
+        self.counters.count_refusal(answer).map_err(|refusal| self.hide_hint_if_forwarded(refusal))
     }
 
     /// Processes the outcomes of a submission.
     pub(super) fn outcomes(&self, outcomes: &[Outcome]) {
-        self.counters.outcomes(outcomes);
+        self.counters.count_rejected_outcomes(outcomes);
         let reason = outcomes.iter().find_map(|outcome| match outcome {
             Outcome::Denied { reason } => Some(reason),
             Outcome::LimitReached { limit } if ExceededQuota::parse(limit).is_some() => Some(limit),

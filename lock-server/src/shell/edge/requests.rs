@@ -31,7 +31,7 @@ type Wait = BoxFuture<'static, ()>;
 /// A submission that has been read.
 struct ReceivedSubmission {
     submission: Submission,
-    at: Instant,
+    received_at: Instant,
     /// Number of acquires in it.
     acquires: u64,
     span: Span,
@@ -48,8 +48,8 @@ struct Ops {
 impl ConnectionState {
     /// Whether this submission passes [`Service::check`] without waiting or being rejected.
     pub(super) fn is_ready_for(&self, submission: &Submission) -> bool {
-        self.edge.pulse.borrow().serving.is_some()
-            && commands::bounded(submission).is_ok()
+        self.edge.state_summary.borrow().serving.is_some()
+            && commands::check_size(submission).is_ok()
             && self.edge.is_owner(submission.session, self.names.as_ref())
     }
 
@@ -66,19 +66,19 @@ impl ConnectionState {
     fn on_arrival(&self, submission: Submission, call: &Span) -> ReceivedSubmission {
         let edge = &self.edge;
         let Submission { session, requests, .. } = &submission;
-        edge.keep_alives.hear();
+        edge.keep_alives.count_request();
         // Use debug level, so that the span costs one comparison if no collector is listening.
         let span =
             tracing::debug_span!(parent: call, "submit", %session, requests = requests.len(), view = edge.view());
-        let acquires = edge.counters.commands(requests.iter().map(|request| &request.command));
-        ReceivedSubmission { submission, at: Instant::now(), acquires, span }
+        let acquires = edge.counters.count_commands(requests.iter().map(|request| &request.command));
+        ReceivedSubmission { submission, received_at: Instant::now(), acquires, span }
     }
 
     /// Applies the access rules, and adds the ops to a round. `respond` gets an outcome for every request, including
     /// denied ones. If there is no room for the ops yet, returns a wait that the caller must poll.
     fn submit_checked(
         self: &Arc<Self>,
-        ReceivedSubmission { mut submission, at, acquires, span }: ReceivedSubmission,
+        ReceivedSubmission { mut submission, received_at: at, acquires, span }: ReceivedSubmission,
         tickets: &Tickets,
         respond: impl FnOnce(Result<Vec<Outcome>, Refusal>) + Send + 'static,
     ) -> Option<Wait> {
@@ -91,7 +91,7 @@ impl ConnectionState {
             let outcomes = replies.and_then(answers::outcomes).map(|executed| merge_denied_outcomes(denied, executed));
             if let Ok(outcomes) = &outcomes {
                 refusals.outcomes(outcomes);
-                refusals.counters.acquired(acquires, at.elapsed());
+                refusals.counters.record_acquire_latency(acquires, at.elapsed());
             }
             drop(span);
             respond(refusals.answer(outcomes));
@@ -128,7 +128,7 @@ impl ConnectionState {
         }
         let visitor = Arc::clone(self);
         let wait = async move {
-            match visitor.share.room(lane, &commands).await {
+            match visitor.share.reserve_room(lane, &commands).await {
                 Ok(room) => visitor.rounds.join(commands, room, |replies| then(Ok(replies))),
                 Err(refusal) => then(Err(refusal)),
             }
@@ -151,13 +151,17 @@ impl Service {
         let arrived = self.on_arrival(submission, &Span::current());
         let tickets = self.refusals.answer(self.check(&arrived.submission, uses).await)?;
         let (send, answer) = oneshot::channel();
-        answer_after(self.visitor.submit_checked(arrived, &tickets, |outcomes| drop(send.send(outcomes))), answer).await
+        answer_after(
+            self.connection_state.submit_checked(arrived, &tickets, |outcomes| drop(send.send(outcomes))),
+            answer,
+        )
+        .await
     }
 
     /// The checks that may have to wait. [`Visitor::is_ready_for`] must account for each of them.
     async fn check(&self, submission: &Submission, uses: &[(RequestNumber, TicketUse)]) -> Result<Tickets, Refusal> {
         self.edge.wait_for_primary().await;
-        commands::bounded(submission)?;
+        commands::check_size(submission)?;
         let tickets = Tickets::new(&submission.requests, uses)?;
         self.check_owner(submission.session).await?;
         Ok(tickets)
@@ -168,7 +172,7 @@ impl Service {
     }
 
     pub(super) async fn submit_encoded(&self, lane: Lane, command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
-        self.edge.keep_alives.hear();
+        self.edge.keep_alives.count_request();
         self.edge.wait_for_primary().await;
         // Restore rule 8. The client tries its other endpoints, and gets no hint because the active cluster may be an
         // unrelated one.
@@ -178,7 +182,7 @@ impl Service {
         let ops = Ops { lane, commands: vec![commands::within_limit(command)?], frees: lane == Lane::Release };
         let (send, answer) = oneshot::channel();
         let mut replies =
-            answer_after(self.visitor.join_round(ops, |replies| drop(send.send(replies))), answer).await?;
+            answer_after(self.connection_state.join_round(ops, |replies| drop(send.send(replies))), answer).await?;
         replies.pop().ok_or(Refusal::Unknown)?.map_err(answers::refusal_of)
     }
 }

@@ -52,7 +52,7 @@ impl Service {
         };
 
         match &answer {
-            ReservationAnswer::LimitReached(limit) => self.edge.counters.limit(limit),
+            ReservationAnswer::LimitReached(limit) => self.edge.counters.count_limit_refusal(limit),
             ReservationAnswer::Reserved(reserved) if reserved.replaced.is_some() => {
                 let Reservation { name, holder, .. } = &reserved.reservation;
                 tracing::warn!(%name, holder, client = %self.caller, "a client took over the reservation of this lock");
@@ -110,10 +110,10 @@ impl Service {
                         .into(),
                 ));
             }
-            self.caller.may(Action::Reserve, name)?;
-            self.caller.may(Action::Acquire, name)?;
+            self.caller.authorize(Action::Reserve, name)?;
+            self.caller.authorize(Action::Acquire, name)?;
             if take.take_over != TakeOver::Never && !self.caller.may_take_over_only_own() {
-                self.caller.may(Action::ForceRelease, name)?;
+                self.caller.authorize(Action::ForceRelease, name)?;
             }
         }
         self.check_old_members().map_err(Refusal::Busy)?;
@@ -126,12 +126,14 @@ impl Service {
     /// Refuses to extend the caller's own reservation if the access rules do not let it reserve that name.
     async fn may_extend(&self, id: SessionId) -> Result<(), Refusal> {
         // With permission for all names, there is no need to read the reservation's name.
-        if self.caller.may(Action::Reserve, "").is_ok() {
+        if self.caller.authorize(Action::Reserve, "").is_ok() {
             return Ok(());
         }
         let found = self.read_page(move |application| application.machine().reservation(id)).await?;
         match found {
-            Some(own) if own.identity == self.caller.identity() => self.caller.may(Action::Reserve, own.name.as_str()),
+            Some(own) if own.identity == self.caller.identity() => {
+                self.caller.authorize(Action::Reserve, own.name.as_str())
+            }
             // Leave an unknown reservation, or another identity's, for the lock table to handle.
             _ => Ok(()),
         }
@@ -143,7 +145,7 @@ impl Service {
         is_exact: bool,
         after: Option<(LockName, SessionId)>,
     ) -> Result<Page<Reservation>, Refusal> {
-        self.caller.may(Action::List, &prefix)?;
+        self.caller.authorize(Action::List, &prefix)?;
         self.read_page(move |application| application.machine().reservations(&prefix, is_exact, after)).await
     }
 }

@@ -29,7 +29,7 @@ use crate::shell::activity::activity;
 use crate::shell::admission::RejectionReason;
 use crate::shell::edge::access::{Action, check_size};
 use crate::shell::metrics::Request;
-use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
+use crate::shell::watches::{CollectedChange, Kind as WatchKind, WatchCall, Watchers};
 
 /// Maximum number of sessions for a client that no access rule allows to do anything. It gets a few, because older
 /// clients report a denied acquire as such, but report a denied open as an outage.
@@ -38,7 +38,7 @@ const UNPRIVILEGED_SESSIONS_MAX: u64 = 16;
 /// The handler for one request.
 #[derive(Clone)]
 pub(super) struct Service {
-    pub(super) visitor: Arc<ConnectionState>,
+    pub(super) connection_state: Arc<ConnectionState>,
     pub(super) call: Call,
 }
 
@@ -46,7 +46,7 @@ impl Deref for Service {
     type Target = ConnectionState;
 
     fn deref(&self) -> &ConnectionState {
-        &self.visitor
+        &self.connection_state
     }
 }
 
@@ -122,7 +122,7 @@ impl LockService for Service {
         let name = force.name.clone();
         let op = force.token.0;
         let work = async {
-            self.caller.may(Action::ForceRelease, force.name.as_str())?;
+            self.caller.authorize(Action::ForceRelease, force.name.as_str())?;
             self.check_no_recovery_is_skipped(&force).await?;
             let _turn = self.query_turn().await;
             answers::forced(&self.submit_one(Op::ForceRelease(force)).await?)
@@ -138,7 +138,7 @@ impl LockService for Service {
     async fn force_kept(self, _: Context, name: LockName, token: FencingToken) -> Result<Vec<ForcedGrant>, Refusal> {
         let op = Op::ForceKept { name: name.clone(), token };
         let work = async {
-            self.caller.may(Action::ForceRelease, name.as_str())?;
+            self.caller.authorize(Action::ForceRelease, name.as_str())?;
             answers::forced(&self.submit_one(op).await?)
         };
         let ended = self.count(Request::ForceRelease, work).await;
@@ -159,11 +159,11 @@ impl LockService for Service {
     /// Returns the member's status. Its `waits_for` text also says why the member is rejecting new sessions (an
     /// *obstacle*), and whether its disk is full.
     async fn status(self, _: Context) -> MemberStatus {
-        self.edge.counters.request(Request::Status);
+        self.edge.counters.count_request(Request::Status);
         let mut status = self.edge.members.status(&self.edge.handle);
 
         let mut obstacle =
-            RejectionReason::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
+            RejectionReason::find(&self.edge.state_summary.borrow(), &self.edge.handle.status(), &self.edge.seats);
         // A restored cluster grants no locks while its *old members*, which have not joined it yet, could form another
         // cluster. An active primary must never omit that obstacle, or an old member that reads the status would
         // conclude that its own cluster has been replaced, and stay stopped (rule 5 in `core/restore`).
@@ -209,7 +209,7 @@ impl LockService for Service {
     async fn backup(self, _: Context, request: BackupRequest) -> Result<BackupAnswer, Refusal> {
         let work = async {
             self.call.large.take().await;
-            self.caller.may(Action::Backup, "")?;
+            self.caller.authorize(Action::Backup, "")?;
             self.edge.backups.answer(request, self.call.connection.clone()).await
         };
         let answer = self.count(Request::Backup, work).await;
@@ -222,14 +222,14 @@ impl LockService for Service {
     async fn publish(self, _: Context, publish: Publish) -> Result<Published, Refusal> {
         let work = async {
             self.check_owner(publish.session).await?;
-            self.caller.may(Action::Acquire, publish.name.as_str())?;
+            self.caller.authorize(Action::Acquire, publish.name.as_str())?;
             let op = match self.caller.quota().lock_entries {
                 Some(quota) => Op::PublishWithin { publish, quota },
                 None => Op::Publish(publish),
             };
             let published = answers::published(&self.submit_one(op).await?)?;
             if let Published::LimitReached { limit } = &published {
-                self.edge.counters.limit(limit);
+                self.edge.counters.count_limit_refusal(limit);
             }
             Ok(published)
         };
@@ -238,7 +238,7 @@ impl LockService for Service {
 
     async fn read_locks(self, _: Context, read: ReadLocks) -> Result<LocksPage, Refusal> {
         let work = async {
-            self.caller.may(Action::List, &read.prefix)?;
+            self.caller.authorize(Action::List, &read.prefix)?;
             let _watch = if read.watch { Some(self.begin_watch(WatchKind::Locks, &read.prefix).await?) } else { None };
             self.read_page(move |application| application.read_locks(&read)).await?
         };
@@ -246,7 +246,9 @@ impl LockService for Service {
     }
 
     async fn fetch_changes(self, _: Context, fetch: FetchChanges) -> Result<Changes, Refusal> {
-        self.visitor.while_connected(self.count(Request::Watch, self.fetch(&self.edge.watches.locks, fetch))).await
+        self.connection_state
+            .while_connected(self.count(Request::Watch, self.fetch(&self.edge.watches.locks, fetch)))
+            .await
     }
 
     async fn retired_enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
@@ -259,7 +261,7 @@ impl LockService for Service {
 
     async fn set_mark(self, _: Context, mark: SetMark) -> Result<Marked, Refusal> {
         let marked = self.count(Request::SetMark, self.on_set_mark(mark)).await;
-        marked.inspect(|marked| self.edge.counters.marked(marked))
+        marked.inspect(|marked| self.edge.counters.count_rejected_mark(marked))
     }
 
     async fn delete_mark(self, _: Context, name: LockName, token: FencingToken) -> Result<Option<Mark>, Refusal> {
@@ -271,7 +273,9 @@ impl LockService for Service {
     }
 
     async fn fetch_permit_changes(self, _: Context, fetch: FetchChanges) -> Result<PermitChanges, Refusal> {
-        self.visitor.while_connected(self.count(Request::Watch, self.fetch(&self.edge.watches.permits, fetch))).await
+        self.connection_state
+            .while_connected(self.count(Request::Watch, self.fetch(&self.edge.watches.permits, fetch)))
+            .await
     }
 
     async fn renew_waits(self, _: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
@@ -284,7 +288,7 @@ impl LockService for Service {
 
     async fn begin_run(self, _: Context, run: BeginRun) -> Result<Option<Box<Begun>>, Refusal> {
         let begun = self.count(Request::SetMark, self.on_begin_run(run)).await?;
-        self.edge.counters.marked(&begun.marked);
+        self.edge.counters.count_rejected_mark(&begun.marked);
         Ok(Some(Box::new(begun)))
     }
 
@@ -367,7 +371,7 @@ impl LockService for Service {
 
 impl Service {
     async fn wait_for_mail(&self) -> Result<Mail, Refusal> {
-        let mail = self.visitor.while_connected(self.next_mail()).await;
+        let mail = self.connection_state.while_connected(self.next_mail()).await;
         mail.map_err(|refusal| self.refusals.hide_hint_if_forwarded(refusal))
     }
 
@@ -404,21 +408,26 @@ impl Service {
 
     /// Waits until this client may have another query in flight. Other requests do not wait for queries.
     pub(super) async fn query_turn(&self) -> impl Send {
-        (self.visitor.share.query_turn().await, self.edge.queries.acquire().await)
+        (self.connection_state.share.query_turn().await, self.edge.queries.acquire().await)
     }
 
     /// Reserves a place for a watch whose page is about to be read.
     pub(super) async fn begin_watch(&self, kind: WatchKind, prefix: &str) -> Result<WatchCall<'_>, Refusal> {
         self.edge.wait_for_primary().await;
         self.edge.check_serving()?;
-        self.visitor.watcher.call((&self.caller.identity(), self.caller.quota().watches), kind, prefix)
+        self.connection_state.watcher.call((&self.caller.identity(), self.caller.quota().watches), kind, prefix)
     }
 
-    async fn fetch<E: Collected>(&self, watchers: &Watchers<E>, fetch: FetchChanges) -> Result<E::Answer, Refusal> {
-        self.caller.may(Action::List, &fetch.prefix)?;
+    async fn fetch<E: CollectedChange>(
+        &self,
+        watchers: &Watchers<E>,
+        fetch: FetchChanges,
+    ) -> Result<E::Answer, Refusal> {
+        self.caller.authorize(Action::List, &fetch.prefix)?;
         let identity = self.caller.identity();
         let quota = self.caller.quota().watches;
-        let changes = self.visitor.watcher.fetch((&identity, quota), watchers, fetch, &self.call.large).await?;
+        let changes =
+            self.connection_state.watcher.fetch((&identity, quota), watchers, fetch, &self.call.large).await?;
         if changes == E::LOST
             && let Some(refusal) = self.edge.not_serving_refusal()
         {
@@ -441,7 +450,7 @@ impl Service {
         self.check_old_members().map_err(Refusal::Busy)?;
 
         // The number of connections with sessions is limited, and each of them takes a seat.
-        if let Err(refusal) = self.visitor.seat.take_for_open(self.edge.inherited_sessions()) {
+        if let Err(refusal) = self.connection_state.seat.take_for_open(self.edge.inherited_sessions()) {
             self.edge.connections.turned_away(TurnedAway::Full);
             return Err(refusal);
         }
@@ -459,7 +468,7 @@ impl Service {
         let opened = match answers::opened(&reply) {
             Ok(opened) => opened,
             Err(refusal) => {
-                self.visitor.seat.refused();
+                self.connection_state.seat.on_open_rejected();
                 // The real cause is the missing permission, not the quota that stands in for it.
                 return Err(denial.unwrap_or(refusal));
             }
@@ -474,7 +483,7 @@ impl Service {
 
     /// Returns a message for the operator if this member is the primary of a cluster that is waiting for old members.
     pub(super) fn check_old_members(&self) -> Result<(), String> {
-        let pulse = *self.edge.pulse.borrow();
+        let pulse = *self.edge.state_summary.borrow();
         if pulse.serving.is_some()
             && let Some(awaited) = self.edge.old_members.last()
         {
@@ -504,7 +513,7 @@ impl Service {
         request: Request,
         work: impl Future<Output = Result<T, Refusal>>,
     ) -> impl Future<Output = Result<T, Refusal>> {
-        self.edge.counters.request(request);
+        self.edge.counters.count_request(request);
         let work = Box::pin(work);
         async move { self.refusals.answer(work.await) }
     }

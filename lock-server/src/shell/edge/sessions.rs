@@ -34,7 +34,7 @@ enum AttachLookup {
     /// The session has ended, or has a different nonce.
     Gone,
     /// This member has not yet executed the op with the session's number.
-    Later,
+    NotYetApplied,
 }
 
 impl Service {
@@ -54,7 +54,7 @@ impl Service {
         let was_stuck = edge.handle.silent_for() >= STUCK_AFTER;
         // `find` also attaches each session whose proof is valid.
         let (mut found, silence) = self.find(&proofs).await?;
-        if was_stuck || silence >= STUCK_AFTER || found.contains(&AttachLookup::Later) {
+        if was_stuck || silence >= STUCK_AFTER || found.contains(&AttachLookup::NotYetApplied) {
             // A replaced primary is missing the newest sessions, and must not draw clients away from its successor.
             // After the confirmation, this member has every session that was opened before the call.
             self.confirm_primary().await?;
@@ -66,9 +66,9 @@ impl Service {
             let AttachLookup::Attached { has_notices } = *found else { continue };
             // While clients reconnect after a failover, leases run more slowly, so that the rest can reconnect in time
             // (L8). Each connection is reported only once, because it has no seat (see below) before its first session.
-            let is_first_of_connection = count == 0 && !self.visitor.seat.is_taken();
+            let is_first_of_connection = count == 0 && !self.connection_state.seat.is_taken();
             if is_first_of_connection {
-                let serving = edge.pulse.borrow().serving;
+                let serving = edge.state_summary.borrow().serving;
                 edge.keep_alives.on_attached(session, serving);
             }
             count += 1;
@@ -89,9 +89,9 @@ impl Service {
         if count > 0 {
             // A seat counts towards the limit on connections with sessions, but existing sessions get one even beyond
             // it.
-            self.visitor.seat.take_for(count);
+            self.connection_state.seat.take_for(count);
             // Each attach adds an entry, so the entries of ended sessions must be removed from time to time.
-            edge.callbacks.tidy(&edge.handle);
+            edge.callbacks.prune_if_due(&edge.handle);
         }
         Ok(found.into_iter().map(|found| matches!(found, AttachLookup::Attached { .. })).collect())
     }
@@ -101,12 +101,16 @@ impl Service {
     async fn find(&self, proofs: &Arc<[SessionProof]>) -> Result<(Vec<AttachLookup>, Duration), Refusal> {
         let proofs = Arc::clone(proofs);
         let callbacks = Arc::clone(&self.edge.callbacks);
-        let mailbox = Arc::downgrade(&self.visitor.mailbox);
+        let mailbox = Arc::downgrade(&self.connection_state.mailbox);
         let look = move |application: &mut LockApplication| {
             let machine = application.machine();
             let find = |&SessionProof { session, nonce }| {
                 if !machine.is_opened_by(session, nonce) {
-                    return if session.0 > machine.applied() { AttachLookup::Later } else { AttachLookup::Gone };
+                    return if session.0 > machine.applied_op() {
+                        AttachLookup::NotYetApplied
+                    } else {
+                        AttachLookup::Gone
+                    };
                 }
                 callbacks.attach(session, mailbox.clone(), machine.has_longer_lease(session, LONG_LEASE));
                 AttachLookup::Attached { has_notices: !machine.revokes_of(session, 1).0.is_empty() }
@@ -136,7 +140,7 @@ impl Service {
     async fn renewals(&self, keep_alives: Vec<KeepAlive>) -> Result<(Renewals, Vec<Option<WaitsVersion>>), Refusal> {
         let edge = &self.edge;
         check_count(keep_alives.len())?;
-        edge.keep_alives.hear();
+        edge.keep_alives.count_request();
         edge.wait_for_primary().await;
         edge.check_serving()?;
 
@@ -181,7 +185,7 @@ impl Service {
         let (renewals, is_near_quota) = tokio::join!(self.renewals(keep_alives), self.is_near_quota());
         let (renewals, versions) = renewals?;
         let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
-        let load = Load { spread_ms, is_crowded: is_near_quota || self.edge.pulse.borrow().is_near_lock_limit };
+        let load = Load { spread_ms, is_crowded: is_near_quota || self.edge.state_summary.borrow().is_near_lock_limit };
         Ok(RenewedWaits { renewed: RenewedSessions { answers: limit_notices(renewals), load }, versions })
     }
 
@@ -214,7 +218,7 @@ impl Service {
             // A replaced primary is missing the newest sessions.
             let missing = if machine.has_ended(session) { Refusal::SessionGone } else { Refusal::ViewChanging };
             let mut reader = reader.or_else(|| WaitsReader::new(machine, session)).ok_or(missing)?;
-            let is_allowed = |name: &LockName| caller.may(Action::Acquire, name.as_str()).is_ok();
+            let is_allowed = |name: &LockName| caller.authorize(Action::Acquire, name.as_str()).is_ok();
             let has_more = reader.read_page(machine, is_allowed);
             Ok((reader, has_more))
         };
@@ -226,7 +230,7 @@ impl Service {
     /// does not end the wait.
     pub(super) async fn next_mail(&self) -> Result<Mail, Refusal> {
         let edge = &self.edge;
-        let mailbox = &self.visitor.mailbox;
+        let mailbox = &self.connection_state.mailbox;
         let arrived = async {
             let mut stops = edge.callbacks.stop_signal();
             loop {

@@ -17,7 +17,7 @@ use crate::shell::application::LockApplication;
 impl Service {
     pub(super) async fn on_is_in_use(&self, session: SessionId, locks: LockSet) -> Result<bool, Refusal> {
         // The acquire that follows reports the denial.
-        if locks.iter().any(|(name, _)| self.caller.may(Action::Acquire, name.as_str()).is_err()) {
+        if locks.iter().any(|(name, _)| self.caller.authorize(Action::Acquire, name.as_str()).is_err()) {
             return Ok(false);
         }
         self.edge.check_serving()?;

@@ -9,7 +9,7 @@ use lock_protocol::history::Outage;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::core::history::{Dropped, Segment, Served};
+use crate::core::history::{DroppedRecords, LastActive, Segment};
 
 /// A new file is started when the newest one reaches the history's size divided by this number.
 const FILE_COUNT: u64 = 16;
@@ -25,8 +25,8 @@ pub(super) struct Coverage {
     pub(super) start_ms: u64,
     pub(super) end_ms: u64,
     /// The records that are missing nonetheless.
-    #[serde(default, skip_serializing_if = "Dropped::is_empty")]
-    pub(super) dropped: Dropped,
+    #[serde(default, skip_serializing_if = "DroppedRecords::is_empty")]
+    pub(super) dropped: DroppedRecords,
     /// Whether a write failed, so that any record may be missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) failed: bool,
@@ -128,12 +128,12 @@ pub(super) fn read_clock(dir: &Path) -> Vec<Segment> {
     read_value(&dir.join("clock")).unwrap_or_default()
 }
 
-pub(super) fn write_served(dir: &Path, served: Served) -> io::Result<()> {
+pub(super) fn write_served(dir: &Path, served: LastActive) -> io::Result<()> {
     write_value(&dir.join("served"), &served)
 }
 
 /// Reads the `served` file. If it is missing or damaged, this member reports no outage that began before it started.
-pub(super) fn read_served(dir: &Path) -> Option<Served> {
+pub(super) fn read_served(dir: &Path) -> Option<LastActive> {
     read_value(&dir.join("served"))
 }
 

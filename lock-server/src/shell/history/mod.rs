@@ -87,13 +87,13 @@ impl History {
 
     /// Takes samples until the task is dropped, at which point the writer finishes its file.
     pub(crate) async fn keep_sampling(self: Arc<Self>, handle: Handle) {
-        struct Finish(Arc<History>);
-        impl Drop for Finish {
+        struct FinishOnDrop(Arc<History>);
+        impl Drop for FinishOnDrop {
             fn drop(&mut self) {
                 self.0.sync_with_writer(Message::Finish);
             }
         }
-        let _finish = Finish(self);
+        let _finish = FinishOnDrop(self);
         let mut interval = tokio::time::interval(Duration::from_millis(SAMPLE_INTERVAL_MS));
         interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
@@ -121,7 +121,7 @@ impl Recording {
     /// Passes the finished uses to the writer. Never blocks.
     pub(crate) fn sample(&mut self, machine: &mut Machine, role: ObservedRole) {
         let Some(batch) = self.sampler.sample(machine, role, now_ms()) else { return };
-        let records = batch.uses.len() as u64 + batch.dropped.count;
+        let records = batch.entries.len() as u64 + batch.dropped.count;
         if self.history.writer.try_send(Message::Batch(batch)).is_err() {
             self.history.counts.failed.fetch_add(records, Ordering::Relaxed);
         }

@@ -15,7 +15,7 @@ use crate::shell::metrics::Counters;
 #[derive(Debug)]
 pub(crate) struct OutageReporter {
     detector: OutageDetector,
-    began: Instant,
+    started_at: Instant,
     history: Arc<History>,
     counters: Arc<Counters>,
 }
@@ -24,23 +24,23 @@ impl OutageReporter {
     pub(crate) fn new(history: Arc<History>, counters: Arc<Counters>) -> Self {
         let stored = files::read_served(&history.dir).filter(|_| history.settings.is_on());
         let began = Instant::now();
-        OutageReporter { detector: OutageDetector::new(stored, clocks(began)), began, history, counters }
+        OutageReporter { detector: OutageDetector::new(stored, clocks(began)), started_at: began, history, counters }
     }
 
     pub(crate) fn begin_serving(&mut self, machine: &Machine) {
-        if let Some(outage) = self.detector.begin_serving(machine.progress(), clocks(self.began)) {
+        if let Some(outage) = self.detector.begin_serving(machine.progress(), clocks(self.started_at)) {
             self.report(outage);
         }
     }
 
     pub(crate) fn sample(&mut self, machine: &Machine, role: ObservedRole) {
-        if let Some(outage) = self.detector.sample(role, machine.progress(), clocks(self.began)) {
+        if let Some(outage) = self.detector.sample(role, machine.progress(), clocks(self.started_at)) {
             self.report(outage);
         }
-        if let Some(served) = self.detector.served()
+        if let Some(served) = self.detector.last_active()
             && role != ObservedRole::Behind
         {
-            self.write(Message::Served(served));
+            self.write(Message::LastActive(served));
         }
     }
 

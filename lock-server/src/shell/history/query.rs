@@ -107,7 +107,7 @@ impl History {
         // Any use that has ended in the meantime must be in the files before they are read.
         runtime.block_on(sample(handle));
         // The writer answers with the coverage that it has not written to a file yet.
-        let (page, outages, identities) = reader.finish(&self.dir, self.sync_with_writer(Message::Ask), now_ms);
+        let (page, outages, identities) = reader.finish(&self.dir, self.sync_with_writer(Message::GetCoverage), now_ms);
         Some((HistoryPage { threshold_ms: self.settings.threshold_ms, ..page }, outages, identities))
     }
 }

@@ -9,7 +9,7 @@ use proptest::test_runner::RngSeed;
 
 use super::query::Reader;
 use super::*;
-use crate::core::history::{Batch, Moment, Use};
+use crate::core::history::{Batch, HistoryEntry, Moment};
 
 const SIZE: u64 = 64 << 10;
 const LINE: &str = concat!(
@@ -18,9 +18,9 @@ const LINE: &str = concat!(
     r#""value":null,"blockers":[{"session":6,"client":"c","host":"g","pid":7,"token":8}]}"#
 );
 
-fn parsed(line: &str) -> Use {
+fn parsed(line: &str) -> HistoryEntry {
     let record = serde_json::from_str::<RecordJson>(line).expect("a record").into();
-    Use { record, owner: "".into(), start: Moment { op: 0, service_us: 0 }, is_minor: false }
+    HistoryEntry { record, owner: "".into(), start: Moment { op: 0, service_us: 0 }, is_minor: false }
 }
 
 /// A 10 ms batch with one record.
@@ -30,7 +30,7 @@ fn batch(name: &str, start_ms: u64) -> Batch {
     one.record.number = start_ms;
     one.record.start_ms = start_ms;
     one.record.end_ms = end_ms;
-    Batch { start_ms, end_ms, uses: vec![one], ..Batch::default() }
+    Batch { start_ms, end_ms, entries: vec![one], ..Batch::default() }
 }
 
 fn temporary() -> tempfile::TempDir {
@@ -61,7 +61,7 @@ fn gaps(page: &HistoryPage) -> Vec<(u64, u64, GapCause)> {
 #[test]
 fn the_file_line_format_is_stable() {
     let dir = temporary();
-    write(dir.path(), [Batch { start_ms: 1, end_ms: 2, uses: vec![parsed(LINE)], ..Batch::default() }]);
+    write(dir.path(), [Batch { start_ms: 1, end_ms: 2, entries: vec![parsed(LINE)], ..Batch::default() }]);
     let coverage = |end| format!(r#"{{"kind":"coverage","start_ms":1,"end_ms":{end}}}"#);
     let text = fs::read_to_string(dir.path().join("0000000000001.jsonl")).expect("a file");
     assert_eq!(text, format!("{}\n{LINE}\n{}\n", coverage(1), coverage(2)));
@@ -101,7 +101,7 @@ fn old_files_are_removed_and_their_time_becomes_a_gap() {
     assert_eq!(page.records.len() as u64, (3000 - files[0].start_ms) / 10);
 
     let mut long = batch("long", 3000);
-    long.uses[0].record.start_ms = 0;
+    long.entries[0].record.start_ms = 0;
     write(dir.path(), [long]);
     let page = read(dir.path(), &query("", 2505, 2506));
     assert_eq!((page.records.iter().map(|record| record.number).collect(), gaps(&page)), (vec![2500, 3000], vec![]));
@@ -128,7 +128,7 @@ fn a_directory_that_cannot_be_written_drops_records_until_it_works_again() {
 fn a_noisy_team_loses_only_its_own_less_important_records() {
     let dir = temporary();
     let mut important = batch("noisy/long", 5010);
-    important.uses[0].record.end_ms += 60_000;
+    important.entries[0].record.end_ms += 60_000;
     write(dir.path(), (0..500).map(|step| batch("noisy/a", step * 10)).chain([batch("quiet/a", 5000), important]));
     let [noisy, long, quiet] = ["noisy/a", "noisy/long", "quiet/"].map(|name| read(dir.path(), &query(name, 0, 5020)));
     assert_eq!(gaps(&noisy), [(10 * noisy.records.len() as u64, 5020, GapCause::Dropped)]);
@@ -139,7 +139,7 @@ fn a_noisy_team_loses_only_its_own_less_important_records() {
 fn excess_gaps_are_merged_and_a_query_that_runs_out_of_time_says_so() {
     let dir = temporary();
     let query = query("", 0, 3000);
-    write(dir.path(), (0..150).map(|step| Batch { uses: Vec::new(), ..batch("a", step * 20) }));
+    write(dir.path(), (0..150).map(|step| Batch { entries: Vec::new(), ..batch("a", step * 20) }));
     let found = gaps(&read(dir.path(), &query));
     assert_eq!((found.len(), found[0]), (GAPS_MAX, (10, 1020, GapCause::Down)));
     let (page, ..) = Reader::new(&query, Instant::now()).finish(dir.path(), None, 2000);

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::Counts;
 use super::files::{self, Coverage, OutageLine};
-use crate::core::history::{Batch, Budget, Dropped, Served, Use};
+use crate::core::history::{Batch, Budget, DroppedRecords, HistoryEntry, LastActive};
 
 /// Maximum span of a coverage line. The gap left by a crash begins at most this much too early.
 const IDLE_SPAN_MS: u64 = 60_000;
@@ -26,9 +26,9 @@ const BUSY_SPAN_MS: u64 = 10_000;
 pub(super) enum Message {
     Batch(Batch),
     Outage(Outage),
-    Served(Served),
+    LastActive(LastActive),
     /// Asks for the coverage that has not been written yet.
-    Ask(Sender<Option<Coverage>>),
+    GetCoverage(Sender<Option<Coverage>>),
     /// Writes that coverage, and then answers like `Ask`.
     Finish(Sender<Option<Coverage>>),
 }
@@ -38,9 +38,9 @@ pub(super) struct Writer {
     history_bytes: u64,
     counts: Arc<Counts>,
     budget: Budget,
-    began: Instant,
+    started_at: Instant,
     /// The time span since the last coverage line.
-    open: Option<Coverage>,
+    open_span: Option<Coverage>,
     /// The file with that span's records.
     path: Option<PathBuf>,
     /// When the next coverage line is due.
@@ -52,7 +52,17 @@ impl Writer {
     pub(super) fn new(dir: PathBuf, history_bytes: u64, counts: Arc<Counts>) -> Writer {
         let budget = Budget::new(history_bytes);
         let began = Instant::now();
-        Writer { dir, history_bytes, counts, budget, began, open: None, path: None, due_ms: 0, is_failing: false }
+        Writer {
+            dir,
+            history_bytes,
+            counts,
+            budget,
+            started_at: began,
+            open_span: None,
+            path: None,
+            due_ms: 0,
+            is_failing: false,
+        }
     }
 
     pub(super) fn run(mut self, messages: &Receiver<Message>) {
@@ -60,15 +70,15 @@ impl Writer {
             match message {
                 Message::Batch(batch) => self.write(batch),
                 Message::Outage(outage) => self.write_outage(outage),
-                Message::Served(served) => {
+                Message::LastActive(served) => {
                     if let Err(error) = files::write_served(&self.dir, served) {
                         tracing::debug!(%error, "cannot record when the cluster was last active");
                     }
                 }
-                Message::Ask(reply) => drop(reply.send(self.open.clone())),
+                Message::GetCoverage(reply) => drop(reply.send(self.open_span.clone())),
                 Message::Finish(reply) => {
                     self.close_span();
-                    drop(reply.send(self.open.clone()));
+                    drop(reply.send(self.open_span.clone()));
                 }
             }
         }
@@ -76,17 +86,17 @@ impl Writer {
 
     /// Appends a batch's records, and extends the open span to the end of the batch. Closes the span if that is due.
     pub(super) fn write(&mut self, batch: Batch) {
-        let Batch { start_ms, end_ms, uses, mut dropped, segments } = batch;
+        let Batch { start_ms, end_ms, entries: uses, mut dropped, segments } = batch;
 
         // A batch needs a new span if it is this process's first, or does not begin where the previous one ended.
         // Extending the old span would claim that the records for the time in between are complete.
-        let continues_span = self.open.as_ref().is_some_and(|open| open.end_ms == start_ms);
+        let continues_span = self.open_span.as_ref().is_some_and(|open| open.end_ms == start_ms);
         if !continues_span {
             self.close_span();
             // A crash can leave a damaged line, which makes a query treat the next span in the file as incomplete. An
             // empty span is therefore written first, so that the damage counts against that one. `close_span` then
             // opens the real span at `start_ms`.
-            self.open = Some(Coverage::at(start_ms));
+            self.open_span = Some(Coverage::at(start_ms));
             self.close_span();
         }
 
@@ -94,7 +104,7 @@ impl Writer {
         let (lines, records) = self.encode_within_budget(uses, &mut dropped);
         // A dropped record marks its whole span as incomplete. If the open span is still complete, closing it first
         // keeps that mark away from the earlier records.
-        if !dropped.is_empty() && self.open.as_ref().is_some_and(|open| open.dropped.is_empty()) {
+        if !dropped.is_empty() && self.open_span.as_ref().is_some_and(|open| open.dropped.is_empty()) {
             self.close_span();
         }
 
@@ -106,7 +116,7 @@ impl Writer {
         counter.fetch_add(records, Relaxed);
         self.counts.dropped.fetch_add(dropped.count, Relaxed);
 
-        let open = self.open.get_or_insert_default();
+        let open = self.open_span.get_or_insert_default();
         open.end_ms = end_ms;
         open.failed |= has_failed;
         open.dropped.merge(&dropped);
@@ -127,13 +137,15 @@ impl Writer {
     }
 
     /// Returns the lines for the uses that fit in the budget, and how many there are. Adds the others to `dropped`.
-    fn encode_within_budget(&mut self, uses: Vec<Use>, dropped: &mut Dropped) -> (Vec<u8>, u64) {
-        let now_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or_default();
+    fn encode_within_budget(&mut self, uses: Vec<HistoryEntry>, dropped: &mut DroppedRecords) -> (Vec<u8>, u64) {
+        let now_us = u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or_default();
         let mut lines = Vec::new();
         let mut records = 0;
         for one in uses {
             let name = one.record.resource.name().clone();
-            let write = |one: Use| push_line(&mut lines, &RecordJson::with_identity(one.record, one.owner.to_string()));
+            let write = |one: HistoryEntry| {
+                push_line(&mut lines, &RecordJson::with_identity(one.record, one.owner.to_string()))
+            };
             let had_room = self.budget.spend(one, now_us, write);
             if had_room {
                 records += 1;
@@ -155,7 +167,7 @@ impl Writer {
 
     /// Writes the coverage line, and opens the next span at its end. If that fails, the span stays open.
     pub(super) fn close_span(&mut self) {
-        let Some(mut open) = self.open.take() else { return };
+        let Some(mut open) = self.open_span.take() else { return };
         // An operator may have deleted the file.
         open.failed |= self.path.as_ref().is_some_and(|path| !path.exists());
         let mut line = Vec::new();
@@ -165,7 +177,7 @@ impl Writer {
             open = Coverage::at(open.end_ms);
             self.path = None;
         }
-        self.open = Some(open);
+        self.open_span = Some(open);
     }
 
     /// Returns whether the lines were written.

@@ -81,7 +81,7 @@ pub(crate) struct Counters {
     /// Grants that holders were asked to give up.
     revokes: AtomicU64,
     /// Time from reading an acquire to answering it. Only a scrape contends for the mutex.
-    acquires: Mutex<Durations>,
+    acquire_latencies: Mutex<Durations>,
 }
 
 impl Counters {
@@ -96,7 +96,7 @@ impl Counters {
             quota_refusals: Labelled::new(QUOTA_RESOURCES),
             callbacks: Labelled::new(Callback::NAMES),
             revokes: AtomicU64::new(0),
-            acquires: Mutex::default(),
+            acquire_latencies: Mutex::default(),
         }
     }
 
@@ -109,12 +109,12 @@ impl Counters {
         self.job_faults.note(kind, name.as_str());
     }
 
-    pub(crate) fn request(&self, request: Request) {
+    pub(crate) fn count_request(&self, request: Request) {
         self.requests.add(request as usize, 1);
     }
 
     /// Counts the requests in a submission. Returns the number of acquires.
-    pub(crate) fn commands<'a>(&self, commands: impl Iterator<Item = &'a Command>) -> u64 {
+    pub(crate) fn count_commands<'a>(&self, commands: impl Iterator<Item = &'a Command>) -> u64 {
         let mut counts = [0; Request::NAMES.len()];
         for command in commands {
             let request = match command {
@@ -136,19 +136,19 @@ impl Counters {
     }
 
     /// Counts acquires that were answered this long after they were read.
-    pub(crate) fn acquired(&self, count: u64, after: Duration) {
+    pub(crate) fn record_acquire_latency(&self, count: u64, after: Duration) {
         if count > 0 {
             let us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-            self.acquires.lock().record_many(us, count);
+            self.acquire_latencies.lock().record_many(us, count);
         }
     }
 
-    pub(super) fn acquires(&self) -> Durations {
-        *self.acquires.lock()
+    pub(super) fn acquire_latencies(&self) -> Durations {
+        *self.acquire_latencies.lock()
     }
 
     /// Counts the refusal, if the request was rejected.
-    pub(crate) fn answer<T>(&self, answer: Result<T, Refusal>) -> Result<T, Refusal> {
+    pub(crate) fn count_refusal<T>(&self, answer: Result<T, Refusal>) -> Result<T, Refusal> {
         if let Err(refusal) = &answer {
             let reason = match refusal {
                 Refusal::NotPrimary { .. } => Reason::NotPrimary,
@@ -157,7 +157,7 @@ impl Counters {
                 Refusal::Unknown => Reason::Unknown,
                 Refusal::SessionGone => Reason::SessionGone,
                 Refusal::Invalid(text) if ExceededQuota::parse(text).is_some() => {
-                    self.limit(text);
+                    self.count_limit_refusal(text);
                     return answer;
                 }
                 Refusal::Invalid(_) => Reason::Invalid,
@@ -169,11 +169,11 @@ impl Counters {
     }
 
     /// Counts the rejected requests in a submission.
-    pub(crate) fn outcomes(&self, outcomes: &[Outcome]) {
+    pub(crate) fn count_rejected_outcomes(&self, outcomes: &[Outcome]) {
         for outcome in outcomes {
             match outcome {
                 Outcome::SessionGone => self.refusals.add(Reason::SessionGone as usize, 1),
-                Outcome::LimitReached { limit } => self.limit(limit),
+                Outcome::LimitReached { limit } => self.count_limit_refusal(limit),
                 Outcome::Denied { .. } => self.refusals.add(Reason::Denied as usize, 1),
                 _ => {}
             }
@@ -181,14 +181,14 @@ impl Counters {
     }
 
     /// Counts a rejected mark.
-    pub(crate) fn marked(&self, marked: &Marked) {
+    pub(crate) fn count_rejected_mark(&self, marked: &Marked) {
         if let Marked::LimitReached { limit } = marked {
-            self.limit(limit);
+            self.count_limit_refusal(limit);
         }
     }
 
     /// Counts a refusal by the limit or quota with this message.
-    pub(crate) fn limit(&self, text: &str) {
+    pub(crate) fn count_limit_refusal(&self, text: &str) {
         self.refusals.add(Reason::LimitReached as usize, 1);
         let Some(ExceededQuota { key, owner }) = ExceededQuota::parse(text) else { return };
         if let Some(index) = QUOTA_RESOURCES.iter().position(|resource| resource.split('_').eq(key.split('-'))) {
@@ -197,11 +197,11 @@ impl Counters {
         }
     }
 
-    pub(crate) fn callback(&self, callback: Callback) {
+    pub(crate) fn count_callback(&self, callback: Callback) {
         self.callbacks.add(callback as usize, 1);
     }
 
-    pub(crate) fn revokes(&self, count: usize) {
+    pub(crate) fn count_revokes(&self, count: usize) {
         self.revokes.fetch_add(count as u64, Ordering::Relaxed);
     }
 
@@ -226,7 +226,7 @@ mod tests {
         let name = LockName::new("a").expect("a name");
         let acquire = Command::Acquire { name: name.clone(), mode: Mode::Shared };
         let cancel = Command::Cancel { name, acquire: RequestNumber(1) };
-        assert_eq!(counters.commands([&acquire, &cancel, &acquire].into_iter()), 2);
+        assert_eq!(counters.count_commands([&acquire, &cancel, &acquire].into_iter()), 2);
         let counts = ["acquire", "cancel", "upgrade"].map(|kind| of(&counters.requests, kind));
         assert_eq!(counts, [2, 1, 0]);
     }

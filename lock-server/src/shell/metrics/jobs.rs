@@ -69,7 +69,7 @@ impl JobCounter {
         let counts = |all: &Counts| STATES.map(|state| (state, all.by_state.get(state).copied().unwrap_or(0)));
         page.labelled(&JOBS, "state", progress.complete.iter().flat_map(counts));
         let problems = progress.complete.iter().flat_map(|all| all.problems.samples());
-        page.paired(&JOB_PROBLEM, ["name", "state"], problems.map(|(of, _)| (of, 1)));
+        page.with_two_labels(&JOB_PROBLEM, ["name", "state"], problems.map(|(of, _)| (of, 1)));
     }
 }
 

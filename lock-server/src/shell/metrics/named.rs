@@ -93,7 +93,7 @@ impl Events {
     pub(super) fn write(&self, page: &mut Page, family: &Family, labels: [&str; 2]) {
         let events = self.0.lock().clone();
         let recent = events.samples().filter(|(_, at)| at.elapsed() < EVENT_RETENTION);
-        page.paired(family, labels, recent.map(|(of, at)| (of, at.elapsed().as_secs())));
+        page.with_two_labels(family, labels, recent.map(|(of, at)| (of, at.elapsed().as_secs())));
     }
 }
 

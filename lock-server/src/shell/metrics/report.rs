@@ -15,7 +15,7 @@ use super::jobs::JobCounter;
 use super::usage::UsageReport;
 use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitStatistics, RetainedCounts, Statistics};
 use crate::shell::admission::RejectionReason;
-use crate::shell::application::{LockApplication, Pulse};
+use crate::shell::application::{LockApplication, StateSummary};
 use crate::shell::edge::access::Access;
 use crate::shell::edge::limits::usage::Resources;
 use crate::shell::history::History;
@@ -32,7 +32,7 @@ pub(crate) struct LockFamilies {
     pub(crate) history: Arc<History>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) jobs: JobCounter,
-    pub(crate) pulse: watch::Receiver<Pulse>,
+    pub(crate) state_summary: watch::Receiver<StateSummary>,
     pub(crate) resources: Arc<Resources>,
 }
 
@@ -71,7 +71,7 @@ impl MachineReport {
             retained: machine.retained_counts(),
             terms: application.times_primary(),
             has_clock_tokens: machine.has_clock_tokens(),
-            newest_token: machine.applied(),
+            newest_token: machine.applied_op(),
             semaphores: machine.semaphore_counts(),
             marks: machine.mark_count(),
             oldest_permit_wait: machine.oldest_permit_wait(),
@@ -103,7 +103,7 @@ impl LockFamilies {
 
         // The pulse is a summary of the replica's state that needs no visit. Its shortest lease is only a fallback,
         // because it includes the ticker's leases for marks and parked locks.
-        let pulse = *self.pulse.borrow();
+        let pulse = *self.state_summary.borrow();
         let mut shortest_lease = pulse.shortest_lease;
         if let Ok(Some(mut report)) = report {
             // Ops replayed after a start are not new events. `waiters` is a gauge, so it is kept.
@@ -111,7 +111,7 @@ impl LockFamilies {
                 report.statistics = Statistics { waiters: report.statistics.waiters, ..Statistics::default() };
                 report.permits = PermitStatistics::default();
             }
-            machine(page, &report);
+            report_machine(page, &report);
             add_tokens(page, &report, &pulse, handle);
             shortest_lease = report.shortest_lease;
         }
@@ -127,7 +127,7 @@ impl LockFamilies {
         }
 
         // Each possible reason for rejecting new sessions has a series, and the current reason's is 1.
-        let obstacle = RejectionReason::find(&self.pulse.borrow(), &handle.status(), &self.resources.seats)
+        let obstacle = RejectionReason::find(&self.state_summary.borrow(), &handle.status(), &self.resources.seats)
             .map(RejectionReason::label);
         let reasons = RejectionReason::LABELS.map(|label| (label, u8::from(obstacle == Some(label))));
         page.labelled(&REFUSES_SESSIONS, "reason", reasons);
@@ -147,8 +147,8 @@ impl LockFamilies {
         page.labelled(&QUOTA_REFUSALS, "resource", counters.quota_refusals.iter());
         counters.refused_identities.write(page, &QUOTA_REFUSAL_AGE, ["identity", "resource"]);
         counters.job_faults.write(page, &JOB_FAULT_AGE, ["name", "fault"]);
-        page.facts(&RULES, &[("fingerprint", &Access::fingerprint(self.resources.access.as_ref()))]);
-        add_durations(page, &ACQUIRE, &counters.acquires());
+        page.info(&RULES, &[("fingerprint", &Access::fingerprint(self.resources.access.as_ref()))]);
+        add_durations(page, &ACQUIRE, &counters.acquire_latencies());
         page.labelled(&CALLBACKS, "result", counters.callbacks.iter());
         page.labelled(&HISTORY_RECORDS, "result", self.history.counts());
         self.backup_file.write(page);
@@ -178,7 +178,7 @@ async fn oldest_revoke(handle: &Handle) -> Option<Duration> {
     }
 }
 
-fn machine(page: &mut Page, report: &MachineReport) {
+fn report_machine(page: &mut Page, report: &MachineReport) {
     let MachineReport {
         statistics,
         sessions,
@@ -195,17 +195,21 @@ fn machine(page: &mut Page, report: &MachineReport) {
     page.value(&SESSIONS, sessions);
     page.value(&LOCKS, locks);
     page.value(&WAITERS, statistics.waiters);
-    let reasons = [("delay", retained.delay), ("recovery", retained.recovery), ("recoverer", retained.recoverer)];
+    let reasons = [
+        ("delay", retained.awaiting_delay),
+        ("recovery", retained.awaiting_recovery),
+        ("recoverer", retained.awaiting_recoverer),
+    ];
     page.labelled(&DEAD_SESSIONS, "waits_for", reasons);
-    page.value(&OPENED, statistics.opened);
-    page.value(&CLOSED, statistics.closed);
-    page.value(&EXPIRED, statistics.expired);
+    page.value(&OPENED, statistics.opened_sessions);
+    page.value(&CLOSED, statistics.closed_sessions);
+    page.value(&EXPIRED, statistics.expired_sessions);
     page.value(&PARKED, report.parked);
     page.value(&RESERVATIONS, report.reservations);
     page.value(&RESERVATION_WAIT, report.reservation_wait.as_secs_f64());
     page.value(&UNCLAIMED, permits.unclaimed_tickets);
-    page.value(&LOST, statistics.lost);
-    page.value(&FORCED, statistics.forced);
+    page.value(&LOST, statistics.lost_locks);
+    page.value(&FORCED, statistics.forced_grants);
     let grants = [("at_once", statistics.granted_at_once), ("queued", statistics.waits.count())];
     page.labelled(&GRANTS, "how", grants);
     add_durations(page, &WAIT, &statistics.waits);
@@ -216,14 +220,14 @@ fn machine(page: &mut Page, report: &MachineReport) {
     page.value(&PERMITS_LOST, permits.lost);
     add_durations(page, &PERMIT_WAIT, &permits.waits);
     page.value(&MARKS, marks);
-    page.value(&MARKED, permits.marked);
+    page.value(&MARKED, permits.stored_marks);
     page.value(&OLDEST_PERMIT_WAIT, oldest_permit_wait.as_secs_f64());
     page.value(&RUNS_FAILED, permits.failed_runs);
     page.value(&MISSED_STARTS, permits.missed_starts);
 }
 
 /// Reports whether fencing tokens follow wall-clock time. The primary also reports how far ahead of it they are.
-fn add_tokens(page: &mut Page, report: &MachineReport, pulse: &Pulse, handle: &Handle) {
+fn add_tokens(page: &mut Page, report: &MachineReport, pulse: &StateSummary, handle: &Handle) {
     page.value(&CLOCK_TOKENS, u8::from(report.has_clock_tokens));
     let ahead_us = if report.has_clock_tokens && pulse.serving.is_some() {
         report.newest_token.saturating_sub(handle.majority_time_us())

@@ -18,7 +18,7 @@ const NAMED_RATIO_MIN: f64 = 0.5;
 pub(super) struct UsageReport {
     resources: Vec<ResourceUse>,
     /// Highest fraction of a quota in use, for each of [`QUOTA_RESOURCES`].
-    fullest: [f64; 4],
+    highest_quota_fractions: [f64; 4],
     named: TopNames<f64>,
 }
 
@@ -26,7 +26,11 @@ impl UsageReport {
     /// Reads the usage of all identities, one page per visit to the replica thread. Returns `None` if that thread is
     /// too busy.
     pub(super) async fn read(handle: &Handle, source: &Resources, shown: &ShownNames) -> Option<Self> {
-        let mut report = UsageReport { resources: Vec::new(), fullest: [0.0; 4], named: TopNames::new(shown.clone()) };
+        let mut report = UsageReport {
+            resources: Vec::new(),
+            highest_quota_fractions: [0.0; 4],
+            named: TopNames::new(shown.clone()),
+        };
         let mut after = None;
         loop {
             let look = move |application: &mut LockApplication| StateUsage::read(application.machine(), after);
@@ -50,7 +54,7 @@ impl UsageReport {
             let Some(quota) = quota else { continue };
             // A quota can be 0.
             let ratio = used as f64 / quota.max(1) as f64;
-            self.fullest[index] = self.fullest[index].max(ratio);
+            self.highest_quota_fractions[index] = self.highest_quota_fractions[index].max(ratio);
             if ratio >= NAMED_RATIO_MIN {
                 self.named.set(QUOTA_RESOURCES[index], identity, ratio);
             }
@@ -60,8 +64,8 @@ impl UsageReport {
     pub(super) fn write(&self, page: &mut Page) {
         page.labelled(&RESOURCE_USED, "resource", self.resources.iter().map(|entry| (&entry.resource, entry.used)));
         page.labelled(&RESOURCE_LIMIT, "resource", self.resources.iter().map(|entry| (&entry.resource, entry.limit)));
-        page.labelled(&QUOTA_USED, "resource", QUOTA_RESOURCES.iter().zip(self.fullest));
-        page.paired(&IDENTITY_QUOTA_USED, ["identity", "resource"], self.named.samples());
+        page.labelled(&QUOTA_USED, "resource", QUOTA_RESOURCES.iter().zip(self.highest_quota_fractions));
+        page.with_two_labels(&IDENTITY_QUOTA_USED, ["identity", "resource"], self.named.samples());
     }
 }
 

@@ -12,7 +12,7 @@ use crate::shell::program::PROGRAM;
 
 /// The settings that are specific to a lock server.
 #[derive(Clone, Default)]
-pub(crate) struct Admission {
+pub(crate) struct ResolvedLockSettings {
     /// The rules file, if there is one.
     pub(crate) access: Option<Access>,
     /// Number of threads for clients, in addition to the runtime that the server starts in.
@@ -24,9 +24,12 @@ pub(crate) struct Admission {
 }
 
 /// Combines flags, variables and the configuration file, in this order of precedence.
-pub(crate) fn resolve(flags: LockSettings, file: Option<PathBuf>) -> Result<(MemberSettings, Admission), String> {
+pub(crate) fn resolve(
+    flags: LockSettings,
+    file: Option<PathBuf>,
+) -> Result<(MemberSettings, ResolvedLockSettings), String> {
     let (settings, admission) = PROGRAM.resolve(flags, file, |table| {
-        Ok(Admission {
+        Ok(ResolvedLockSettings {
             access: access(table)?,
             network_threads: network_threads(table.network_threads)?,
             history: HistorySettings::new(table)?,
@@ -74,8 +77,8 @@ fn access(table: &LockSettings) -> Result<Option<Access>, String> {
 }
 
 /// Describes the member that these settings start.
-pub(crate) fn describe(settings: &MemberSettings, admission: &Admission) -> String {
-    let Admission { access, history, table, .. } = admission;
+pub(crate) fn describe(settings: &MemberSettings, admission: &ResolvedLockSettings) -> String {
+    let ResolvedLockSettings { access, history, table, .. } = admission;
     let mut text = format!(
         "{}bootstrap   {}\nhistory     {history}\n",
         settings.describe(),
@@ -160,7 +163,10 @@ mod tests {
         let settings = with_file(PLAIN.as_bytes()).expect("right");
         let text = describe(
             &settings,
-            &Admission { access: Some(Access::read(&path).expect("valid")), ..Admission::default() },
+            &ResolvedLockSettings {
+                access: Some(Access::read(&path).expect("valid")),
+                ..ResolvedLockSettings::default()
+            },
         );
         assert!(text.contains("warning     access rule 1: the client '*.a' contains '*'"), "{text}");
     }

@@ -22,7 +22,7 @@ pub(crate) use self::places::Kind;
 use self::places::Places;
 pub(crate) use self::watcher::{WatchCall, Watcher};
 use crate::core::machine::Machine;
-use crate::core::primary::{ChangeLog, Logged, PREFIXES_MAX};
+use crate::core::primary::{ChangeLog, LoggedChange, PREFIXES_MAX};
 
 /// Interval at which prefixes without a recent fetch are deleted.
 const FORGET_INTERVAL: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ impl Watches {
     pub(crate) fn read(&self, machine: &mut Machine, read: &ReadLocks) -> Result<LocksPage, Refusal> {
         let position = read.watch.then(|| self.locks.begin_watch(machine, &read.prefix)).transpose()?;
         let (locks, more) = machine.watched_page(&read.prefix, read.after.as_ref(), read.limit);
-        Ok(LocksPage { op: machine.applied(), locks, more, position })
+        Ok(LocksPage { op: machine.applied_op(), locks, more, position })
     }
 
     /// Like [`Watches::read`], for a listing.
@@ -89,7 +89,7 @@ impl Watches {
     /// Runs a function with the current time, and stops watching any prefix that loses its last place.
     fn with_places<T>(&self, change: impl FnOnce(&mut Places, Duration) -> T) -> T {
         let mut places = self.places.lock();
-        let result = change(&mut places, self.locks.started.elapsed());
+        let result = change(&mut places, self.locks.started_at.elapsed());
         for (kind, prefix) in std::mem::take(&mut places.ended) {
             match kind {
                 Kind::Locks => self.locks.log.lock().unwatch(&prefix),
@@ -101,21 +101,21 @@ impl Watches {
 }
 
 /// How the machine collects changes of this type.
-pub(crate) trait Collected: Logged {
+pub(crate) trait CollectedChange: LoggedChange {
     const KIND: Kind;
     const WATCH: fn(&mut Machine, &str);
     const UNWATCH: fn(&mut Machine, &str);
     const TAKE: fn(&mut Machine) -> Vec<Self>;
 }
 
-impl Collected for LockEvent {
+impl CollectedChange for LockEvent {
     const KIND: Kind = Kind::Locks;
     const WATCH: fn(&mut Machine, &str) = Machine::watch;
     const UNWATCH: fn(&mut Machine, &str) = Machine::unwatch;
     const TAKE: fn(&mut Machine) -> Vec<Self> = Machine::take_changes;
 }
 
-impl Collected for PermitEvent {
+impl CollectedChange for PermitEvent {
     const KIND: Kind = Kind::Permits;
     const WATCH: fn(&mut Machine, &str) = Machine::watch_permits;
     const UNWATCH: fn(&mut Machine, &str) = Machine::unwatch_permits;
@@ -127,17 +127,17 @@ impl Collected for PermitEvent {
 pub(crate) struct Watchers<E> {
     log: Mutex<ChangeLog<Arc<Notify>, E>>,
     /// The origin for the times in the log.
-    started: Instant,
-    forgot: Mutex<Duration>,
+    started_at: Instant,
+    last_cleanup_at: Mutex<Duration>,
 }
 
 impl<E> Default for Watchers<E> {
     fn default() -> Self {
-        Watchers { log: Mutex::default(), started: Instant::now(), forgot: Mutex::default() }
+        Watchers { log: Mutex::default(), started_at: Instant::now(), last_cleanup_at: Mutex::default() }
     }
 }
 
-impl<E: Collected> Watchers<E> {
+impl<E: CollectedChange> Watchers<E> {
     fn begin(&self) {
         self.log.lock().begin(rand::random());
     }
@@ -165,8 +165,8 @@ impl<E: Collected> Watchers<E> {
     /// while its first page was being read, so this also looks for idle ones.
     fn forget_ended(&self, machine: &mut Machine) {
         let mut log = self.log.lock();
-        let mut forgot = self.forgot.lock();
-        let now = self.started.elapsed();
+        let mut forgot = self.last_cleanup_at.lock();
+        let now = self.started_at.elapsed();
         let mut ended = log.take_unwatched();
         if now.saturating_sub(*forgot) > FORGET_INTERVAL {
             *forgot = now;
@@ -181,7 +181,7 @@ impl<E: Collected> Watchers<E> {
         // The log must receive earlier changes before the position is taken, because the page already reflects them.
         self.collect(machine);
         self.forget_ended(machine);
-        let position = self.log.lock().watch(prefix, self.started.elapsed(), Arc::default);
+        let position = self.log.lock().watch(prefix, self.started_at.elapsed(), Arc::default);
         let position =
             position.ok_or_else(|| Refusal::Busy(format!("{PREFIXES}{PREFIXES_MAX} prefixes at the same time")))?;
         E::WATCH(machine, prefix);
@@ -196,7 +196,8 @@ impl<E: Collected> Watchers<E> {
         let changed = {
             let mut log = self.log.lock();
             // Start listening before the log is unlocked, so that no change is missed.
-            log.notifier_if_current(&fetch.prefix, fetch.position, self.started.elapsed()).map(Notify::notified_owned)
+            log.notifier_if_current(&fetch.prefix, fetch.position, self.started_at.elapsed())
+                .map(Notify::notified_owned)
         };
         if let Some(changed) = changed
             && !wait.is_zero()
@@ -207,7 +208,7 @@ impl<E: Collected> Watchers<E> {
 
     /// Returns the next changes, if any.
     fn fetch(&self, fetch: &FetchChanges) -> E::Answer {
-        self.log.lock().fetch(&fetch.prefix, fetch.position, self.started.elapsed())
+        self.log.lock().fetch(&fetch.prefix, fetch.position, self.started_at.elapsed())
     }
 }
 

@@ -64,7 +64,7 @@ struct Identity {
     connections: BTreeSet<u64>,
     watches: usize,
     /// Number of places with a call in flight.
-    called: usize,
+    places_in_call: usize,
     /// Until this time, a new or cancelled watch may turn out to be given up.
     unsettled_until: Duration,
     next_search: Duration,
@@ -76,12 +76,12 @@ struct Place {
     /// Number of calls in flight.
     calls: usize,
     /// When the last call completed.
-    used: Duration,
+    last_used_at: Duration,
 }
 
 impl Place {
     fn is_idle_for(&self, time: Duration, now: Duration) -> bool {
-        self.calls == 0 && now.saturating_sub(self.used) > time
+        self.calls == 0 && now.saturating_sub(self.last_used_at) > time
     }
 }
 
@@ -116,7 +116,7 @@ impl Places {
         let (connection, identity) = self.of(id);
         let place = connection.places.get_mut(topic).expect("it was added");
         if place.calls == 0 {
-            identity.called += 1;
+            identity.places_in_call += 1;
             place.calls = 1;
         } else if has_room_for_repeat {
             place.calls += 1;
@@ -132,8 +132,8 @@ impl Places {
         let (connection, identity) = self.of(id);
         let place = connection.places.get_mut(topic).expect("a place with a call stays");
         place.calls -= 1;
-        place.used = now;
-        identity.called -= usize::from(place.calls == 0);
+        place.last_used_at = now;
+        identity.places_in_call -= usize::from(place.calls == 0);
         if !has_fetched {
             identity.unsettled_until = now + ABANDONED_AFTER + SEARCH_PAUSE;
         }
@@ -200,7 +200,7 @@ impl Places {
 
         // Clients retry after "busy", so only answer that while a place may soon become free.
         let (_, identity) = self.of(id);
-        let has_watch_without_call = identity.called < identity.watches;
+        let has_watch_without_call = identity.places_in_call < identity.watches;
         let may_get_room = has_watch_without_call && now <= identity.unsettled_until;
         Err(if may_get_room { Refusal::Busy(reason) } else { Refusal::Invalid(reason) })
     }

@@ -8,7 +8,7 @@ use rsm_service::LargeResponsePermit;
 use tokio::sync::Mutex;
 
 use super::places::{Kind, Topic};
-use super::{Collected, Watchers, Watches};
+use super::{CollectedChange, Watchers, Watches};
 
 /// Dropping this ends its connection's watches.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Watcher {
     }
 
     /// Waits for changes, and returns them. A client may resume a watch from an earlier connection.
-    pub(crate) async fn fetch<E: Collected>(
+    pub(crate) async fn fetch<E: CollectedChange>(
         &self,
         client: (&str, Option<u64>),
         watchers: &Watchers<E>,

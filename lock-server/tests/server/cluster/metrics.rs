@@ -11,13 +11,13 @@ use super::{Cluster, DEADLINE, free_ports};
 pub(crate) fn watched(count: usize) -> (Cluster, Vec<u16>) {
     let mut cluster = Cluster::stopped(count);
     let ports = free_ports(count);
-    for (extra, port) in cluster.extra.iter_mut().zip(&ports) {
+    for (extra, port) in cluster.extra_arguments.iter_mut().zip(&ports) {
         extra.extend(["--metrics-listen".into(), format!("127.0.0.1:{port}")]);
     }
     (cluster, ports)
 }
 
-pub(crate) async fn started(count: usize) -> (Cluster, Vec<u16>) {
+pub(crate) async fn start_with_metrics(count: usize) -> (Cluster, Vec<u16>) {
     let (mut cluster, ports) = watched(count);
     for id in 1..=count {
         cluster.spawn(id);

@@ -68,7 +68,7 @@ impl Program for Binary {
 #[derive(Default)]
 pub(crate) struct ReceivedNotices {
     notices: Mutex<Vec<Notice>>,
-    came: Notify,
+    arrived: Notify,
 }
 
 impl ReceivedNotices {
@@ -87,7 +87,7 @@ impl ReceivedNotices {
     pub(crate) async fn wait_for_all(&self, mut holds: impl FnMut(&[Notice]) -> bool) {
         let search = async {
             loop {
-                let came = self.came.notified();
+                let came = self.arrived.notified();
                 tokio::pin!(came);
                 came.as_mut().enable();
                 if holds(&self.notices.lock()) {
@@ -105,7 +105,7 @@ pub(crate) struct Client {
     pub(crate) service: LockServiceClient,
     pub(crate) session: SessionId,
     pub(crate) nonce: u128,
-    pub(crate) heard: Arc<ReceivedNotices>,
+    pub(crate) received: Arc<ReceivedNotices>,
     number: u64,
     stamp: u64,
 }
@@ -134,7 +134,8 @@ impl Client {
         let nonce = random() << 64 | random();
         let heard = Arc::new(ReceivedNotices::default());
         let endpoints = cluster.endpoints.clone();
-        let mut client = Client { endpoints, service, session: SessionId(0), nonce, heard, number: 0, stamp: 0 };
+        let mut client =
+            Client { endpoints, service, session: SessionId(0), nonce, received: heard, number: 0, stamp: 0 };
         let lease_ms = u64::try_from(lease.as_millis()).expect("short");
         let open = Open { nonce, lease_ms, identity: ClientIdentity::default() };
         let opened = asked!(client, client.service.open(context(), open.clone()));
@@ -155,11 +156,11 @@ impl Client {
         let service = dial(endpoint).await.expect("it listens");
         let proof = SessionProof { session: self.session, nonce: self.nonce };
         let attached = call(service.attach(context(), vec![proof])).await.expect("an answer")?;
-        let heard = Arc::clone(&self.heard);
+        let heard = Arc::clone(&self.received);
         tokio::spawn(async move {
             while let Ok(Ok(fetched)) = service.fetch_mail(context(), Vec::new()).await {
                 heard.notices.lock().extend(fetched.notices.into_iter().flat_map(|of_session| of_session.notices));
-                heard.came.notify_waiters();
+                heard.arrived.notify_waiters();
             }
         });
         Ok(attached == [true])
@@ -213,7 +214,7 @@ impl Client {
 
     /// Waits for a revoke of this grant.
     pub(crate) async fn wait_for_revoke(&self, lock: &str, grant: FencingToken) {
-        self.heard
+        self.received
             .wait_for(|notice| match notice {
                 Notice::Revoke { name, token, .. } => (name.as_str() == lock && *token == grant).then_some(()),
                 _ => None,
@@ -224,7 +225,7 @@ impl Client {
     /// Waits for a grant.
     pub(crate) async fn wait_for_grant(&self, lock: &str) -> FencingToken {
         let last = RequestNumber(self.number);
-        self.heard
+        self.received
             .wait_for(|notice| match notice {
                 Notice::Granted { name, acquire, token, .. } if *acquire == last && name.as_str() == lock => {
                     Some(*token)

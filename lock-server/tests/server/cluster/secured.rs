@@ -8,7 +8,7 @@ use lock_protocol::{
     LockServiceRequest, LockServiceResponse, Open, Outcome, Refusal, Request, RequestNumber, Role, SessionId,
     SessionProof, Submission,
 };
-use lock_server::certificates::{Authority, Holder, Issued};
+use lock_server::certificates::{Authority, CertifiedKey, Holder};
 use wire::{Connection, Expected, Hello, Tls, TlsFiles};
 
 use super::{Cluster, DEADLINE, acquire, call, context, renew};
@@ -18,7 +18,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const LEASE_MS: u64 = 60_000;
 
 /// Members with certificates, and their certificate authority.
-pub(crate) struct Secured {
+pub(crate) struct TlsCluster {
     pub(crate) cluster: Cluster,
     authority: Authority,
 }
@@ -30,15 +30,15 @@ pub(crate) struct Client {
     pub(crate) member: usize,
 }
 
-fn write(dir: &Path, stem: &str, issued: &Issued) -> TlsFiles {
+fn write(dir: &Path, stem: &str, issued: &CertifiedKey) -> TlsFiles {
     let path = |extension| dir.join(format!("{stem}.{extension}"));
     std::fs::write(path("crt"), &issued.certificate).expect("written");
     std::fs::write(path("key"), &issued.key).expect("written");
     TlsFiles { certificate: path("crt"), key: path("key"), authority: dir.join("ca.crt"), cluster: CLUSTER.into() }
 }
 
-impl Secured {
-    pub(crate) fn start(mut cluster: Cluster) -> Secured {
+impl TlsCluster {
+    pub(crate) fn start(mut cluster: Cluster) -> TlsCluster {
         let authority = Authority::new().expect("an authority");
         let dir = cluster.dir.path().to_owned();
         std::fs::write(dir.join("ca.crt"), &authority.issued().certificate).expect("written");
@@ -47,10 +47,10 @@ impl Secured {
             let files = write(&dir, &format!("member-{id}"), &issued.expect("issued"));
             let flag = |name: &str, path: &PathBuf| [format!("--tls-{name}"), path.display().to_string()];
             let flags = [flag("cert", &files.certificate), flag("key", &files.key), flag("ca", &files.authority)];
-            cluster.extra[id - 1].extend(flags.concat());
+            cluster.extra_arguments[id - 1].extend(flags.concat());
             cluster.spawn(id);
         }
-        Secured { cluster, authority }
+        TlsCluster { cluster, authority }
     }
 
     /// Issues a new certificate for this name.

@@ -110,7 +110,7 @@ impl Held {
     }
 
     /// Waits for the result of [`Held::begin_transfer`].
-    pub(crate) async fn transferred(&self) -> Result<Ticket, TransferError> {
+    pub(crate) async fn transfer_result(&self) -> Result<Ticket, TransferError> {
         let Guard::Transferred { result, .. } = &self.0.guard else { return Err(TransferError::Unsent) };
         result.clone().await.unwrap_or(Err(TransferError::Unsent))
     }

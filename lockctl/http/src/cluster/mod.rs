@@ -39,11 +39,11 @@ pub(crate) struct Cluster {
     /// The service's own session, or the reason why there is none. If it is lost, the service opens another.
     session: watch::Sender<Result<LockClient, String>>,
     /// Whether that session's lease is still valid.
-    answers: AtomicBool,
+    is_responsive: AtomicBool,
     /// The lease of the service's own session, which is also the minimum lease of the cluster session behind an HTTP
     /// session.
     pub(crate) lease: Duration,
-    opens: Semaphore,
+    open_permits: Semaphore,
     /// The callers' cluster sessions.
     callers: Mutex<BTreeSet<SessionId>>,
 }
@@ -54,9 +54,9 @@ impl Cluster {
         let cluster = Arc::new(Cluster {
             reader: watch::Sender::new(None),
             session: watch::Sender::new(Err(NOT_CONNECTED.to_owned())),
-            answers: AtomicBool::new(false),
+            is_responsive: AtomicBool::new(false),
             lease: backend.lease(),
-            opens: Semaphore::new(CONCURRENT_OPENS_MAX),
+            open_permits: Semaphore::new(CONCURRENT_OPENS_MAX),
             callers: Mutex::default(),
         });
         drop(tokio::spawn(Arc::clone(&cluster).stay_connected(backend)));
@@ -98,8 +98,8 @@ impl Cluster {
     }
 
     /// Whether a primary has responded within the last lease.
-    pub(crate) fn answers(&self) -> bool {
-        self.answers.load(Ordering::Relaxed)
+    pub(crate) fn is_responsive(&self) -> bool {
+        self.is_responsive.load(Ordering::Relaxed)
     }
 
     /// Whether this session belongs to a caller of this service.
@@ -161,20 +161,20 @@ impl Cluster {
             let cluster = Arc::downgrade(self);
             move || {
                 if let Some(cluster) = cluster.upgrade() {
-                    cluster.answers.store(answers, Ordering::Relaxed);
+                    cluster.is_responsive.store(answers, Ordering::Relaxed);
                 }
             }
         };
         let lost = Arc::new(Notify::new());
         let in_hook = Arc::clone(&lost);
-        self.answers.store(true, Ordering::Relaxed);
+        self.is_responsive.store(true, Ordering::Relaxed);
         reader.on_suspend(set_answers(false));
         reader.on_resume(set_answers(true));
         reader.on_lost(move || in_hook.notify_one());
         self.reader.send_replace(Some(reader.operator()));
         drop(self.session.send_replace(Ok(reader)));
         lost.notified().await;
-        self.answers.store(false, Ordering::Relaxed);
+        self.is_responsive.store(false, Ordering::Relaxed);
         self.reader.send_replace(None);
         drop(self.session.send_replace(Err(NOT_CONNECTED.to_owned())));
     }

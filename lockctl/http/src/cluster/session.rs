@@ -155,7 +155,7 @@ async fn run_session(
         let (reader, turn) = tokio::select! {
             biased;
             _ = &mut ended => return,
-            ready = async { (cluster.wait_for_session().await, cluster.opens.acquire().await) } => ready,
+            ready = async { (cluster.wait_for_session().await, cluster.open_permits.acquire().await) } => ready,
         };
         // This is never cancelled, because that would drop a client. It is boxed so that it only takes up memory while
         // it runs.

@@ -7,16 +7,16 @@ use lock_client::{TransferError, period_of_call};
 use serde_json::json;
 
 use super::Api;
-use crate::answers::{HttpAnswer, Problem, bad, json_answer, ok};
+use crate::answers::{HttpAnswer, Problem, bad_request, json_answer, ok};
 use crate::cluster::Held;
 use crate::requests::{Acquire, Input, Once};
 use crate::routes::SessionRoute;
-use crate::service::Acquired;
+use crate::service::AcquireResult;
 use crate::sessions::{ChangeResult, Grant, GrantKind, Item, LostLock, Refusal, Sent, SessionKey, Wanted};
 
 impl Api {
     pub(super) fn open_session(&self, input: Input<'_>) -> Result<HttpAnswer, Problem> {
-        let new = input.new_session().map_err(bad)?;
+        let new = input.new_session().map_err(bad_request)?;
         let lease_ms = new.lease.as_millis();
         let key = self.service.decide(|sessions, now| sessions.open(now, SessionKey(rand::random()), new))?;
         Ok(json_answer(StatusCode::CREATED, &json!({ "session": key.to_string(), "lease_ms": lease_ms })))
@@ -31,27 +31,29 @@ impl Api {
     ) -> Result<HttpAnswer, Problem> {
         match route {
             SessionRoute::Renew => {
-                input.no_parameters().map_err(bad)?;
+                input.no_parameters().map_err(bad_request)?;
                 ok(&self.service.decide(|sessions, now| sessions.renew(now, key, sent))?)
             }
             SessionRoute::Close => {
-                input.no_parameters().map_err(bad)?;
+                input.no_parameters().map_err(bad_request)?;
                 ok(&json!({ "lost": self.service.decide(|sessions, now| sessions.close(now, key, sent))? }))
             }
-            SessionRoute::Acquire => self.acquire(key, sent, input.acquire().map_err(bad)?).await,
-            SessionRoute::AcquirePermit => self.acquire(key, sent, input.acquire_permit().map_err(bad)?).await,
-            SessionRoute::RunOnce => self.acquire(key, sent, input.once().and_then(current_run).map_err(bad)?).await,
-            SessionRoute::Claim => self.acquire(key, sent, input.claim(rand::random()).map_err(bad)?).await,
+            SessionRoute::Acquire => self.acquire(key, sent, input.acquire().map_err(bad_request)?).await,
+            SessionRoute::AcquirePermit => self.acquire(key, sent, input.acquire_permit().map_err(bad_request)?).await,
+            SessionRoute::RunOnce => {
+                self.acquire(key, sent, input.once().and_then(current_run).map_err(bad_request)?).await
+            }
+            SessionRoute::Claim => self.acquire(key, sent, input.claim(rand::random()).map_err(bad_request)?).await,
             SessionRoute::Transfer => self.transfer(key, sent, input).await,
-            SessionRoute::Release => self.release(key, sent, &input.release().map_err(bad)?),
-            SessionRoute::ReleasePermit => self.release(key, sent, &input.release_permit().map_err(bad)?),
+            SessionRoute::Release => self.release(key, sent, &input.release().map_err(bad_request)?),
+            SessionRoute::ReleasePermit => self.release(key, sent, &input.release_permit().map_err(bad_request)?),
             SessionRoute::Publish => {
-                let (name, value) = input.publish().map_err(bad)?;
+                let (name, value) = input.publish().map_err(bad_request)?;
                 let publish = |held: Held| async move { held.publish(value).await };
                 self.change(key, sent, Item::Lock(name), publish).await
             }
             SessionRoute::EndRun => {
-                let (name, outcome) = input.end_of_run().map_err(bad)?;
+                let (name, outcome) = input.end_of_run().map_err(bad_request)?;
                 let record = |held: Held| async move { held.end_run(outcome).await };
                 self.change(key, sent, Item::Lock(name), record).await
             }
@@ -60,8 +62,8 @@ impl Api {
 
     async fn acquire(&self, key: SessionKey, sent: Sent, request: Acquire) -> Result<HttpAnswer, Problem> {
         match self.service.acquire(key, sent, &request).await? {
-            Acquired::Held(locks) => ok(&json!({ "locks": locks })),
-            Acquired::InUse(holders) => Ok(json_answer(StatusCode::CONFLICT, &json!({ "holders": holders }))),
+            AcquireResult::Held(locks) => ok(&json!({ "locks": locks })),
+            AcquireResult::InUse(holders) => Ok(json_answer(StatusCode::CONFLICT, &json!({ "holders": holders }))),
         }
     }
 
@@ -72,14 +74,14 @@ impl Api {
     }
 
     async fn transfer(&self, key: SessionKey, sent: Sent, input: Input<'_>) -> Result<HttpAnswer, Problem> {
-        let (name, within) = input.transfer().map_err(bad)?;
+        let (name, within) = input.transfer().map_err(bad_request)?;
         let item = Item::Lock(name);
         let begin = |held: &mut Held| held.begin_transfer(within);
         let Some(held) = self.service.decide(|sessions, now| sessions.transfer(now, key, sent, &item, begin))? else {
             let lost = self.service.decide(|sessions, now| sessions.release(now, key, sent, &[item]))?;
             return Ok(json_answer(StatusCode::GONE, &json!({ "lost": lost })));
         };
-        let error = match held.transferred().await {
+        let error = match held.transfer_result().await {
             Ok(ticket) => return ok(&json!({ "ticket": ticket })),
             Err(error) => error,
         };

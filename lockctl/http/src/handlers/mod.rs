@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use wire::readable;
 
-use crate::answers::{HttpAnswer, Problem, bad, file};
+use crate::answers::{HttpAnswer, Problem, bad_request, file};
 use crate::feed::Feed;
 use crate::history::HistoryReader;
 use crate::probes::Probes;
@@ -85,7 +85,9 @@ impl Api {
         let caller = head.extensions.get::<Caller>().expect("the listener adds it to each request");
         // A caller that has disconnected has given up on this request, and may have sent later ones.
         if !head.method.is_safe() && caller.has_closed() {
-            return Err(bad("the request was not executed, because the client closed the connection".to_owned()));
+            return Err(bad_request(
+                "the request was not executed, because the client closed the connection".to_owned(),
+            ));
         }
 
         match route {
@@ -124,10 +126,11 @@ fn access_headers(headers: &HeaderMap) -> Headers<'_> {
 
 fn session(headers: &HeaderMap, connected_at: Duration) -> Result<(SessionKey, Sent), Problem> {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let id = text(SESSION)
-        .ok_or_else(|| bad("the Lock-Session header is missing; open a session with POST /v1/session".to_owned()))?;
-    let sequence = text(SEQUENCE).map(requests::sequence).transpose().map_err(bad)?;
-    Ok((id.parse().map_err(bad)?, Sent { sequence, connected_at }))
+    let id = text(SESSION).ok_or_else(|| {
+        bad_request("the Lock-Session header is missing; open a session with POST /v1/session".to_owned())
+    })?;
+    let sequence = text(SEQUENCE).map(requests::sequence).transpose().map_err(bad_request)?;
+    Ok((id.parse().map_err(bad_request)?, Sent { sequence, connected_at }))
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Problem> {

@@ -8,7 +8,7 @@ use lock_client::{FencingToken, ForceRelease, Listed, Listing, Operator, QueryEr
 use serde_json::json;
 
 use super::Api;
-use crate::answers::{self, HttpAnswer, Problem, bad, ok};
+use crate::answers::{self, HttpAnswer, Problem, bad_request, ok};
 use crate::changes::Change;
 use crate::cluster::UNEXPECTED_RESPONSE;
 use crate::listed::{self, ListedLock, ListedSemaphore};
@@ -20,36 +20,36 @@ impl Api {
     pub(super) async fn read(&self, route: ReadRoute, input: Input<'_>) -> Result<HttpAnswer, Problem> {
         let cluster = &self.service.cluster;
         match route {
-            ReadRoute::Locks => self.locks(input.page().map_err(bad)?).await,
-            ReadRoute::Semaphores => semaphores(input.page().map_err(bad)?, &cluster.reader()?).await,
-            ReadRoute::Marks => marks(input.page().map_err(bad)?, &cluster.reader()?).await,
-            ReadRoute::Jobs => list_jobs(input.page().map_err(bad)?, &cluster.reader()?).await,
-            ReadRoute::History => ok(&self.history.read(input.history().map_err(bad)?).await?),
+            ReadRoute::Locks => self.locks(input.page().map_err(bad_request)?).await,
+            ReadRoute::Semaphores => semaphores(input.page().map_err(bad_request)?, &cluster.reader()?).await,
+            ReadRoute::Marks => marks(input.page().map_err(bad_request)?, &cluster.reader()?).await,
+            ReadRoute::Jobs => list_jobs(input.page().map_err(bad_request)?, &cluster.reader()?).await,
+            ReadRoute::History => ok(&self.history.read(input.history().map_err(bad_request)?).await?),
             ReadRoute::Status => {
                 let (status, prefixes) = tokio::join!(self.feed.status(), self.scope.prefixes());
                 ok(&status.into_answer(self.secrets.warnings(), &prefixes))
             }
             ReadRoute::Events => {
-                let followed = input.events().map_err(bad)?;
+                let followed = input.events().map_err(bad_request)?;
                 let too_many =
                     |_| Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many event streams are open; retry later");
                 let permit = Arc::clone(&self.observers).try_acquire_owned().map_err(too_many)?;
                 Ok(answers::events(events::follow(Arc::clone(cluster), followed, permit)))
             }
             ReadRoute::Why => {
-                let resource = input.resource().map_err(bad)?;
+                let resource = input.resource().map_err(bad_request)?;
                 let reader = cluster.reader()?;
                 let prefixes = self.scope.prefixes_if_in_scope(resource.name().as_str()).await?;
                 let chain = blockers::chain(&reader, &reader.wait_graph_among(&prefixes).await?, &resource).await?;
                 ok(&self.with_reservations(chain).await)
             }
             ReadRoute::Deadlocks => {
-                input.no_parameters().map_err(bad)?;
+                input.no_parameters().map_err(bad_request)?;
                 let reader = cluster.reader()?;
                 ok(&blockers::deadlocks(&reader, &reader.deadlocks_among(&self.scope.prefixes().await).await?).await)
             }
-            ReadRoute::Search => ok(&self.survey.search(input.search().map_err(bad)?).await?),
-            ReadRoute::Changes => ok(&self.survey.changes(&input.resource().map_err(bad)?).await?),
+            ReadRoute::Search => ok(&self.survey.search(input.search().map_err(bad_request)?).await?),
+            ReadRoute::Changes => ok(&self.survey.changes(&input.resource().map_err(bad_request)?).await?),
         }
     }
 
@@ -61,7 +61,7 @@ impl Api {
         let cluster = &self.service.cluster;
         match route {
             OperatorRoute::ForceRelease => {
-                let (resource, token) = input.force().map_err(bad)?;
+                let (resource, token) = input.force().map_err(bad_request)?;
                 let force = ForceRelease { name: resource.name().clone(), token, now: false };
                 let ended = match resource {
                     Resource::Lock(_) => {
@@ -85,7 +85,7 @@ impl Api {
                 }
             }
             OperatorRoute::DeleteMark => {
-                let name = input.name().map_err(bad)?;
+                let name = input.name().map_err(bad_request)?;
                 let job = name.as_str();
                 let deleted = Change::DELETE_MARK.send(cluster, |it| async move { it.delete_mark(job).await }).await?;
                 self.survey.forget_marks().await;
@@ -173,7 +173,7 @@ async fn list_jobs(Page { names, after, limit }: Page, reader: &Operator) -> Res
     let now_ms = jobs::now_ms();
     page.entries.retain(|job| names.admits(&job.run.name));
     let more = page.entries.len() > limit || page.more && matches!(names, NameFilter::Prefix(_));
-    let listed: Vec<_> = page.entries.iter().take(limit).map(|job| jobs::listed(job, now_ms)).collect();
+    let listed: Vec<_> = page.entries.iter().take(limit).map(|job| jobs::job_json(job, now_ms)).collect();
     ok(&json!({ "jobs": listed, "more": more }))
 }
 

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::Api;
 use super::observers::unexpected_response;
-use crate::answers::{HttpAnswer, Problem, bad, json_answer, ok};
+use crate::answers::{HttpAnswer, Problem, bad_request, json_answer, ok};
 use crate::changes::Change;
 use crate::listed::{self, ListedLock, ListedPermit};
 use crate::requests::{Input, Page};
@@ -28,23 +28,23 @@ impl Api {
         let cluster = &self.service.cluster;
         let answer = match route {
             ReservationRoute::Take => {
-                let (take, wait) = input.take().map_err(bad)?;
+                let (take, wait) = input.take().map_err(bad_request)?;
                 match self.service.reserve(&take, wait).await.map_err(Problem::from_change_refusal)? {
                     ReservationAnswer::InUse { .. } => return Ok(self.in_use(&take).await),
                     answer => answer,
                 }
             }
             ReservationRoute::Extend => {
-                let (id, term) = input.extension().map_err(bad)?;
+                let (id, term) = input.extension().map_err(bad_request)?;
                 let call = ReservationCall::Extend { id, term };
                 Change::EXTEND.send(cluster, |it| async move { it.reservation_call(call).await }).await?
             }
             ReservationRoute::Free => {
-                let id = input.reservation_id().map_err(bad)?;
+                let id = input.reservation_id().map_err(bad_request)?;
                 let call = ReservationCall::Free { id };
                 Change::UNRESERVE.send(cluster, |it| async move { it.reservation_call(call).await }).await?
             }
-            ReservationRoute::List => return self.reservations(input.reservations_page().map_err(bad)?).await,
+            ReservationRoute::List => return self.reservations(input.reservations_page().map_err(bad_request)?).await,
         };
         match answer {
             ReservationAnswer::Reserved(reserved) => Ok(guarantee_answer(&reserved)),

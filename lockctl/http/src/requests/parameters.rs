@@ -16,7 +16,7 @@ pub(crate) struct Parameters {
     values: Vec<(String, Value)>,
     /// The body's fields exactly as the caller wrote them, because a [`Value`] does not show how many digits a number
     /// had.
-    written: BTreeMap<String, Box<RawValue>>,
+    raw_values: BTreeMap<String, Box<RawValue>>,
 }
 
 impl Parameters {
@@ -50,7 +50,7 @@ impl Parameters {
         // `parse_body` has accepted the body, so parsing it again can only fail if it is empty or null, and thus has no
         // fields.
         let written = serde_json::from_slice(body).unwrap_or_default();
-        Ok(Parameters { values: all, written })
+        Ok(Parameters { values: all, raw_values: written })
     }
 
     fn get(&self, key: &str) -> Option<&Value> {
@@ -62,7 +62,7 @@ impl Parameters {
         match self.get(key)? {
             Value::String(text) if text.is_empty() => None,
             Value::String(text) => Some(text.trim()),
-            _ => self.written.get(key).map(|json| json.get()),
+            _ => self.raw_values.get(key).map(|json| json.get()),
         }
     }
 

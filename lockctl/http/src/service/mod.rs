@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 pub use self::reserving::REQUEST_LEASE_MAX;
-pub(crate) use self::waiting::{Acquired, TRY_WAIT};
+pub(crate) use self::waiting::{AcquireResult, TRY_WAIT};
 use crate::cluster::{self, Callers, Cluster, ClusterSession, Held, SessionLink};
 use crate::sessions::{Effect, SessionKey, Sessions, WaitId, Wanted};
 
@@ -24,7 +24,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// A task that acquires locks. Dropping it aborts the task and wakes the callers.
 struct AcquireTask {
     task: AbortHandle,
-    over: watch::Sender<()>,
+    finished: watch::Sender<()>,
     callers: Callers,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Service {
     cluster_sessions: Mutex<BTreeMap<SessionKey, ClusterSession>>,
     acquiring: Mutex<BTreeMap<WaitId, AcquireTask>>,
     /// One permit for each reservation request that has a cluster session.
-    takers: Semaphore,
+    reservation_permits: Semaphore,
     pub(crate) cluster: Arc<Cluster>,
 }
 
@@ -55,7 +55,7 @@ impl Service {
             sessions: Mutex::new(Sessions::new()),
             cluster_sessions: Mutex::default(),
             acquiring: Mutex::default(),
-            takers: Semaphore::new(reserving::WAITING_REQUESTS_MAX),
+            reservation_permits: Semaphore::new(reserving::WAITING_REQUESTS_MAX),
             cluster,
         });
         let weak = Arc::downgrade(&service);
@@ -76,7 +76,7 @@ impl Service {
     }
 
     /// Reads the core's state.
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&Sessions<Held>) -> R) -> R {
+    pub(crate) fn inspect<R>(&self, look: impl FnOnce(&Sessions<Held>) -> R) -> R {
         look(&self.sessions.lock())
     }
 
@@ -95,7 +95,7 @@ impl Service {
                     self.cluster_sessions.lock().insert(key, ClusterSession::open(Arc::clone(&self.cluster), new));
                 }
                 Effect::Acquire(id, wanted) => self.acquire_for(id, wanted),
-                Effect::Over(id) => drop(self.acquiring.lock().remove(&id)),
+                Effect::EndWait(id) => drop(self.acquiring.lock().remove(&id)),
                 Effect::Release(held) => held.mark_unused(),
                 Effect::End(key, ending, grants) => {
                     for held in &grants {
@@ -128,6 +128,6 @@ impl Service {
                 service.decide(|sessions, _| sessions.on_acquired(id, acquired));
             }
         });
-        acquiring.insert(id, AcquireTask { task: task.abort_handle(), over: watch::Sender::new(()), callers });
+        acquiring.insert(id, AcquireTask { task: task.abort_handle(), finished: watch::Sender::new(()), callers });
     }
 }

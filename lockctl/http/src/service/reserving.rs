@@ -21,7 +21,7 @@ pub(super) const WAITING_REQUESTS_MAX: usize = 1000;
 pub const REQUEST_LEASE_MAX: Duration = Duration::from_secs(5);
 
 /// Why an attempt produced no result.
-enum Failed {
+enum AttemptFailure {
     /// There is no connection, session or primary. The next attempt may succeed.
     Outage,
     Refused(Refusal),
@@ -40,9 +40,9 @@ impl Service {
                     match self.attempt(&reader, take, wait.map(|_| end)).await {
                         Ok(answer) => return Ok(answer),
                         // A shutdown can interrupt the wait while a reservation request is in flight.
-                        Err(Failed::Refused(Refusal::Stopping)) => return Err(Change::RESERVE.unknown()),
-                        Err(Failed::Refused(refusal)) => return Err(refusal),
-                        Err(Failed::Outage) => {}
+                        Err(AttemptFailure::Refused(Refusal::Stopping)) => return Err(Change::RESERVE.unknown()),
+                        Err(AttemptFailure::Refused(refusal)) => return Err(refusal),
+                        Err(AttemptFailure::Outage) => {}
                     }
                 }
                 if Instant::now() >= end {
@@ -59,7 +59,12 @@ impl Service {
     }
 
     /// `end` is the deadline of the wait, if the caller waits.
-    async fn attempt(&self, reader: &Operator, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
+    async fn attempt(
+        &self,
+        reader: &Operator,
+        take: &Take,
+        end: Option<Instant>,
+    ) -> Result<ReservationAnswer, AttemptFailure> {
         match reader.reservation_call(ReservationCall::Take(Box::new(take.clone()))).await? {
             // A client may only have the lock cached, and only an acquire revokes it.
             ReservationAnswer::InUse { is_reserved } if end.is_some() || !(is_reserved || take.permit.is_some()) => {
@@ -69,24 +74,29 @@ impl Service {
         }
     }
 
-    async fn reserve_in_session(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
+    async fn reserve_in_session(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, AttemptFailure> {
         let too_many = |_| {
             Refusal::Limit(format!("{WAITING_REQUESTS_MAX} requests are already waiting for reservations; retry later"))
         };
-        let _turn = self.takers.try_acquire().map_err(too_many).map_err(Failed::Refused)?;
+        let _turn = self.reservation_permits.try_acquire().map_err(too_many).map_err(AttemptFailure::Refused)?;
         // `lockctl unreserve` recognizes a waiting reservation request by this name and lease.
         let lease = self.cluster.lease.min(REQUEST_LEASE_MAX);
         let new = NewSession { name: take.holder.clone(), lease, request_id: None };
         let session = ClusterSession::open(Arc::clone(&self.cluster), new);
         let link = session.link();
         let _closing = CloseOnDrop(Some(session));
-        let client = link.client_within_limits().await.map_err(Failed::Refused)?;
+        let client = link.client_within_limits().await.map_err(AttemptFailure::Refused)?;
         // Even if the acquire ends without a grant, one last reservation request follows, and its response is the
         // result.
         Ok(client.reserve_after(take, Box::pin(self.grant(&client, take, end))).await?.0)
     }
 
-    async fn grant(&self, client: &LockClient, take: &Take, end: Option<Instant>) -> Result<Option<Hold>, Failed> {
+    async fn grant(
+        &self,
+        client: &LockClient,
+        take: &Take,
+        end: Option<Instant>,
+    ) -> Result<Option<Hold>, AttemptFailure> {
         let name = take.names[0].as_str();
         let Some(end) = end else {
             return Ok(client.try_acquire(name, Mode::Exclusive).await.map_err(Failure::from)?.map(Hold::Lock));
@@ -98,7 +108,7 @@ impl Service {
             }
         };
         let stopping = async {
-            while !self.look(Sessions::is_stopping) {
+            while !self.inspect(Sessions::is_stopping) {
                 sleep(TICK).await;
             }
         };
@@ -106,7 +116,7 @@ impl Service {
             biased;
             hold = acquire => Ok(Some(hold?)),
             () = sleep_until(end.max(Instant::now() + TRY_WAIT)) => Ok(None),
-            () = stopping => Err(Failed::Refused(Refusal::Stopping)),
+            () = stopping => Err(AttemptFailure::Refused(Refusal::Stopping)),
         }
     }
 }
@@ -122,23 +132,23 @@ impl Drop for CloseOnDrop {
     }
 }
 
-impl From<QueryError> for Failed {
+impl From<QueryError> for AttemptFailure {
     fn from(error: QueryError) -> Self {
         match error {
-            QueryError::NoPrimary { .. } | QueryError::Closed => Failed::Outage,
+            QueryError::NoPrimary { .. } | QueryError::Closed => AttemptFailure::Outage,
             QueryError::Refused(why) if RefusalClass::of(&why) == RefusalClass::OtherWeight => {
-                Failed::Refused(Refusal::Conflict(why))
+                AttemptFailure::Refused(Refusal::Conflict(why))
             }
-            error => Failed::Refused(error.into()),
+            error => AttemptFailure::Refused(error.into()),
         }
     }
 }
 
-impl From<Failure> for Failed {
+impl From<Failure> for AttemptFailure {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Failed(refusal) => Failed::Refused(refusal),
-            Failure::SessionEnded | Failure::GrantLost | Failure::Unanswered(_) => Failed::Outage,
+            Failure::Failed(refusal) => AttemptFailure::Refused(refusal),
+            Failure::SessionEnded | Failure::GrantLost | Failure::Unanswered(_) => AttemptFailure::Outage,
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{Service, TICK};
 use crate::cluster::CallerGuard;
 use crate::listed::{ListedLock, ListedPermit, NamedHolder};
 use crate::requests::Acquire;
-use crate::sessions::{Asked, GrantKind, HeldLock, Item, Refusal, Sent, SessionKey, WaitId, Wanted};
+use crate::sessions::{GrantKind, HeldLock, Item, Refusal, RequestResult, Sent, SessionKey, WaitId, Wanted};
 
 /// How long even a request without `wait` waits, unless a holder says that it is using the lock. This is enough for
 /// another client to release a lock that it has merely cached.
@@ -26,7 +26,7 @@ const WAITERS_LISTED_MAX: usize = 1000;
 
 /// The result of a request for locks.
 #[derive(Debug)]
-pub(crate) enum Acquired {
+pub(crate) enum AcquireResult {
     Held(Vec<HeldLock>),
     InUse(Holders),
 }
@@ -53,30 +53,37 @@ impl Service {
     /// A background task does the acquiring, and this request waits for it. Once the wait has timed out, the request
     /// asks the cluster for the holders every [`TICK`], until there is a grant or a final report, or [`REPORT_WAIT`]
     /// has passed.
-    pub(crate) async fn acquire(&self, key: SessionKey, sent: Sent, request: &Acquire) -> Result<Acquired, Refusal> {
+    pub(crate) async fn acquire(
+        &self,
+        key: SessionKey,
+        sent: Sent,
+        request: &Acquire,
+    ) -> Result<AcquireResult, Refusal> {
         if let Some(holders) = self.holders_that_fail_try(key, sent, request).await? {
-            return Ok(Acquired::InUse(holders));
+            return Ok(AcquireResult::InUse(holders));
         }
 
-        let mut caller = WaitingCaller { service: self, request, id: None, present: None };
+        let mut caller = WaitingCaller { service: self, request, id: None, caller_guard: None };
         let mut next_report = Instant::now() + time_until_period(request) + request.wait.unwrap_or(TRY_WAIT);
         let end = next_report + job_wait(request) + REPORT_WAIT;
         let mut report = Report { answer: Err(unanswered()), is_final: false };
         let mut has_reported = false;
         loop {
-            let id = match self.decide(|sessions, now| sessions.ask(now, key, sent, &request.wanted, caller.id))? {
-                Asked::Held(locks) => return Ok(Acquired::Held(locks)),
-                Asked::Waits(id) => id,
+            let id = match self
+                .decide(|sessions, now| sessions.request_locks(now, key, sent, &request.wanted, caller.id))?
+            {
+                RequestResult::Held(locks) => return Ok(AcquireResult::Held(locks)),
+                RequestResult::Waits(id) => id,
             };
             caller.id = Some(id);
             // `ask` has just found no grant, so the latest report is the answer.
             if report.is_final || Instant::now() >= end {
-                return report.answer.map(Acquired::InUse);
+                return report.answer.map(AcquireResult::InUse);
             }
 
-            let task = self.acquiring.lock().get(&id).map(|task| (task.over.subscribe(), task.callers.enter()));
+            let task = self.acquiring.lock().get(&id).map(|task| (task.finished.subscribe(), task.callers.enter()));
             let (mut task_end, present) = task.ok_or(Refusal::Gone)?;
-            caller.present = Some(present);
+            caller.caller_guard = Some(present);
             let ask_cluster = async {
                 tokio::select! {
                     () = tokio::time::sleep_until(next_report) => {}
@@ -215,7 +222,7 @@ struct WaitingCaller<'a> {
     service: &'a Service,
     request: &'a Acquire,
     id: Option<WaitId>,
-    present: Option<CallerGuard>,
+    caller_guard: Option<CallerGuard>,
 }
 
 impl WaitingCaller<'_> {

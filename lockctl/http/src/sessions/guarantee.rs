@@ -48,13 +48,13 @@ pub(super) struct Guarantee {
     /// The latest time until which any response has declared the lock valid.
     pub(super) until: Duration,
     /// Highest sequence number of an acquire that returned the lock.
-    acquire: Option<u64>,
+    acquire_sequence: Option<u64>,
     /// Highest sequence number of any request whose response listed the lock as held.
-    newest: Option<u64>,
+    newest_sequence: Option<u64>,
     /// Highest sequence number of a request that changed the lock, for example its value.
-    change: Option<u64>,
+    change_sequence: Option<u64>,
     /// The latest acquire that found the lock already held, and the time of its response.
-    repeated: Option<(Sent, Duration)>,
+    repeated_acquire: Option<(Sent, Duration)>,
     /// The first request whose response reported the lock as lost.
     loss_report: Option<Sent>,
 }
@@ -63,21 +63,21 @@ impl Guarantee {
     /// Records that a response declares the lock valid until this time.
     pub(super) fn extend(&mut self, sent: Sent, until: Duration) {
         self.until = self.until.max(until);
-        self.newest = self.newest.max(sent.sequence);
+        self.newest_sequence = self.newest_sequence.max(sent.sequence);
     }
 
     /// Records that an acquire returns the lock. Call this before [`Guarantee::extend`].
     pub(super) fn on_acquire(&mut self, sent: Sent, now: Duration) {
-        self.acquire = self.acquire.max(sent.sequence);
+        self.acquire_sequence = self.acquire_sequence.max(sent.sequence);
         if !self.until.is_zero() {
-            self.repeated = Some((sent, now));
+            self.repeated_acquire = Some((sent, now));
         }
     }
 
     /// Records that a request wants to change the lock. Returns false if a later acquire or change has overtaken it.
     pub(super) fn on_change(&mut self, sent: Sent) -> bool {
-        self.change = self.change.max(sent.sequence);
-        !sent.is_before(self.acquire.max(self.change))
+        self.change_sequence = self.change_sequence.max(sent.sequence);
+        !sent.is_before(self.acquire_sequence.max(self.change_sequence))
     }
 
     pub(super) fn on_loss_reported(&mut self, sent: Sent) {
@@ -91,15 +91,15 @@ impl Guarantee {
 
     /// Returns when a release was sent, relative to the requests whose responses guaranteed the lock.
     pub(super) fn order_of(&self, release: Sent) -> Order {
-        if release.is_before(self.acquire) {
+        if release.is_before(self.acquire_sequence) {
             return Order::BeforeAcquire;
         }
-        if release.is_before(self.newest) {
+        if release.is_before(self.newest_sequence) {
             return Order::BeforeRenewal;
         }
 
         // The release can only belong to an earlier acquisition of the same grant if an acquire was repeated.
-        let Some((acquire, answered_at)) = self.repeated else { return Order::Last };
+        let Some((acquire, answered_at)) = self.repeated_acquire else { return Order::Last };
 
         // Sequence numbers were compared above. Requests on one connection keep their order, and a later connection
         // carries only later requests.

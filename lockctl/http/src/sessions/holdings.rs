@@ -27,23 +27,23 @@ pub(super) struct Holdings<G> {
     /// Granted locks that will be released when their guarantee expires. Renewals do not extend them.
     ending: BTreeSet<Item>,
     /// Tokens of ending or ended locks whose loss has not been reported in any response. At most [`LOCKS_MAX`].
-    unreported: BTreeMap<Item, u64>,
+    unreported_losses: BTreeMap<Item, u64>,
     /// Lost permits, and when their guarantee expires. Unlike a lock, a new permit can be granted before then.
-    replaced: Vec<(G, Duration)>,
+    replaced_permits: Vec<(G, Duration)>,
 }
 
 impl<G: Grant> Holdings<G> {
     pub(super) fn new(lease: Duration) -> Self {
         let locks = BTreeMap::new();
         let unreported = BTreeMap::new();
-        Holdings { lease, locks, ending: BTreeSet::new(), unreported, replaced: Vec::new() }
+        Holdings { lease, locks, ending: BTreeSet::new(), unreported_losses: unreported, replaced_permits: Vec::new() }
     }
 
     /// Adds a new grant, replacing any earlier grant of the same lock.
     pub(super) fn insert(&mut self, grant: G, effects: &mut Vec<Effect<G>>) {
         let item = grant.item().clone();
         if let (Item::Permit { .. }, Some(Lock::Granted(old, guarantee))) = (&item, self.locks.get(&item)) {
-            self.replaced.push((old.clone(), guarantee.until));
+            self.replaced_permits.push((old.clone(), guarantee.until));
             self.locks.remove(&item);
         }
         self.forget(&item, effects);
@@ -52,13 +52,13 @@ impl<G: Grant> Holdings<G> {
 
     /// Whether the session holds this lock, or has lost or transferred it.
     pub(super) fn knows(&self, item: &Item) -> bool {
-        self.locks.contains_key(item) || self.unreported.contains_key(item)
+        self.locks.contains_key(item) || self.unreported_losses.contains_key(item)
     }
 
     /// Builds the response to a renewal.
     pub(super) fn report(&mut self, now: Duration, sent: Sent) -> Locks {
         let mut locks = Locks::default();
-        for (item, token) in std::mem::take(&mut self.unreported) {
+        for (item, token) in std::mem::take(&mut self.unreported_losses) {
             if let Some(Lock::Granted(grant, guarantee)) = self.locks.get_mut(&item)
                 && grant.token() == token
             {
@@ -100,7 +100,7 @@ impl<G: Grant> Holdings<G> {
             // This response guarantees the lock again, so a delayed release must neither end it nor report it as lost.
             let was_ending = self.ending.remove(item);
             if was_ending {
-                self.unreported.remove(item);
+                self.unreported_losses.remove(item);
             }
             guarantee.on_acquire(sent, now);
             locks.push(describe_held_lock(grant, guarantee, self.lease, now, sent));
@@ -156,8 +156,8 @@ impl<G: Grant> Holdings<G> {
     /// Arranges for the lock to end when its guarantee expires, and for the next renewal to report it as lost.
     fn expire_as_lost(&mut self, item: &Item, token: u64) {
         self.ending.insert(item.clone());
-        if self.unreported.len() < LOCKS_MAX {
-            self.unreported.insert(item.clone(), token);
+        if self.unreported_losses.len() < LOCKS_MAX {
+            self.unreported_losses.insert(item.clone(), token);
         }
     }
 
@@ -173,7 +173,7 @@ impl<G: Grant> Holdings<G> {
                     Order::BeforeRenewal | Order::Unknown => self.expire_as_lost(item, token),
                     Order::Last => {
                         self.forget(item, effects);
-                        self.unreported.remove(item);
+                        self.unreported_losses.remove(item);
                         if is_lost {
                             self.locks.insert(item.clone(), Lock::ConfirmedLost { token });
                         }
@@ -182,7 +182,7 @@ impl<G: Grant> Holdings<G> {
                 is_lost.then_some(token)
             }
             Some(Lock::ConfirmedLost { token }) => Some(*token),
-            Some(Lock::Transferred(_)) | None => self.unreported.remove(item),
+            Some(Lock::Transferred(_)) | None => self.unreported_losses.remove(item),
         };
         token.map(|token| LostLock { item: item.clone(), token })
     }
@@ -218,7 +218,7 @@ impl<G: Grant> Holdings<G> {
     /// Releases all locks. Returns those whose loss the caller has not confirmed.
     pub(super) fn release_all(&mut self, sent: Sent, effects: &mut Vec<Effect<G>>) -> Vec<LostLock> {
         self.locks.retain(|_, lock| matches!(lock, Lock::Granted(..)));
-        let items: BTreeSet<Item> = self.locks.keys().chain(self.unreported.keys()).cloned().collect();
+        let items: BTreeSet<Item> = self.locks.keys().chain(self.unreported_losses.keys()).cloned().collect();
         items.iter().filter_map(|item| self.release(sent, item, effects)).collect()
     }
 
@@ -229,7 +229,7 @@ impl<G: Grant> Holdings<G> {
                 Ok(if guarantee.on_change(sent) { ChangeResult::Held(grant.clone()) } else { ChangeResult::Overtaken })
             }
             Some(Lock::Granted(..) | Lock::ConfirmedLost { .. }) => Ok(ChangeResult::Lost),
-            None if self.unreported.contains_key(item) => Ok(ChangeResult::Lost),
+            None if self.unreported_losses.contains_key(item) => Ok(ChangeResult::Lost),
             _ => Err(Refusal::Conflict(format!("the session does not hold {item}"))),
         }
     }
@@ -240,9 +240,11 @@ impl<G: Grant> Holdings<G> {
         for item in &over {
             self.forget(item, effects);
         }
-        effects.extend(self.replaced.extract_if(.., |(_, until)| *until <= now).map(|(old, _)| Effect::Release(old)));
+        effects.extend(
+            self.replaced_permits.extract_if(.., |(_, until)| *until <= now).map(|(old, _)| Effect::Release(old)),
+        );
         let ending = self.ending.iter().map(|item| self.guaranteed_until(item));
-        ending.chain(self.replaced.iter().map(|(_, until)| *until)).min()
+        ending.chain(self.replaced_permits.iter().map(|(_, until)| *until)).min()
     }
 
     fn guaranteed_until(&self, item: &Item) -> Duration {
@@ -254,7 +256,7 @@ impl<G: Grant> Holdings<G> {
 
     /// Number of grants that the caller may rely on.
     pub(super) fn valid_grant_count(&self) -> usize {
-        self.locks.values().filter(|lock| matches!(lock, Lock::Granted(..))).count() + self.replaced.len()
+        self.locks.values().filter(|lock| matches!(lock, Lock::Granted(..))).count() + self.replaced_permits.len()
     }
 
     pub(super) fn into_grants(self) -> Vec<G> {
@@ -262,7 +264,7 @@ impl<G: Grant> Holdings<G> {
             Lock::Granted(grant, _) => Some(grant),
             Lock::ConfirmedLost { .. } | Lock::Transferred(_) => None,
         });
-        grants.chain(self.replaced.into_iter().map(|(old, _)| old)).collect()
+        grants.chain(self.replaced_permits.into_iter().map(|(old, _)| old)).collect()
     }
 
     /// Releases a lock immediately.

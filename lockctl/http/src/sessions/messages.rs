@@ -204,7 +204,7 @@ pub(crate) enum Skipped {
 
 /// The result of a request for locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum RequestResult {
     Held(Vec<HeldLock>),
     /// The caller waits until [`Effect::Over`] and asks again. If it stops waiting earlier, it
     /// calls [`Sessions::leave`](super::Sessions::leave).
@@ -238,7 +238,7 @@ pub(crate) enum Effect<G> {
     /// Acquire these locks, and report the result.
     Acquire(WaitId, Wanted),
     /// Stop acquiring the locks of this request, and tell its callers to ask again.
-    Over(WaitId),
+    EndWait(WaitId),
     /// Give the lock back to the cluster.
     Release(G),
     /// End the cluster session, and only then drop its remaining grants.

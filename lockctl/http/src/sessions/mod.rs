@@ -29,8 +29,8 @@ use std::time::Duration;
 
 pub(crate) use guarantee::Sent;
 pub(crate) use messages::{
-    Asked, ChangeResult, Counts, Effect, Ending, Grant, GrantKind, HeldLock, Item, Locks, LostLock, NewSession,
-    Refusal, SessionKey, Skipped, WaitId, Wanted,
+    ChangeResult, Counts, Effect, Ending, Grant, GrantKind, HeldLock, Item, Locks, LostLock, NewSession, Refusal,
+    RequestResult, SessionKey, Skipped, WaitId, Wanted,
 };
 use session::Session;
 
@@ -56,7 +56,7 @@ pub(crate) struct Sessions<G> {
     /// The same sessions, oldest first, with the time at which each is forgotten.
     ended_until: VecDeque<(Duration, SessionKey)>,
     is_stopping: bool,
-    expired: u64,
+    expired_count: u64,
     effects: Vec<Effect<G>>,
 }
 
@@ -69,7 +69,7 @@ impl<G: Grant> Sessions<G> {
             ended: BTreeSet::new(),
             ended_until: VecDeque::new(),
             is_stopping: false,
-            expired: 0,
+            expired_count: 0,
             effects: Vec::new(),
         }
     }
@@ -99,7 +99,7 @@ impl<G: Grant> Sessions<G> {
         }
         self.sessions.insert(key, Session::new(now, key, &new));
         self.effects.push(Effect::Open(key, new));
-        self.settle(now, key);
+        self.clean_up(now, key);
         Ok(key)
     }
 
@@ -130,19 +130,19 @@ impl<G: Grant> Sessions<G> {
     }
 
     /// Requests locks. If this caller is already waiting, `earlier` is the id that it was given.
-    pub(crate) fn ask(
+    pub(crate) fn request_locks(
         &mut self,
         now: Duration,
         key: SessionKey,
         sent: Sent,
         wanted: &Wanted,
         earlier: Option<WaitId>,
-    ) -> Result<Asked, Refusal> {
+    ) -> Result<RequestResult, Refusal> {
         let is_stopping = self.is_stopping;
         self.request(now, key, |session, effects| match session.join(now, sent, wanted, earlier, effects)? {
             Some(asked) => Ok(asked),
             None if is_stopping && session.holdings.valid_grant_count() == 0 => Err(Refusal::Stopping),
-            None => session.begin_wait(sent, wanted, effects).map(Asked::Waits),
+            None => session.begin_wait(sent, wanted, effects).map(RequestResult::Waits),
         })
     }
 
@@ -159,7 +159,7 @@ impl<G: Grant> Sessions<G> {
     pub(crate) fn leave(&mut self, now: Duration, id: WaitId, keeps_place: bool) {
         if let Some(session) = self.sessions.get_mut(&id.session) {
             session.leave(now, id, if keeps_place { now + QUEUE_PLACE_TTL } else { now });
-            self.settle(now, id.session);
+            self.clean_up(now, id.session);
         }
     }
 
@@ -204,7 +204,7 @@ impl<G: Grant> Sessions<G> {
         while let Some(&(at, key)) = self.timers.first()
             && at <= now
         {
-            self.settle(now, key);
+            self.clean_up(now, key);
         }
         while self.ended_until.len() > ENDED_SESSIONS_MAX
             || self.ended_until.front().is_some_and(|(until, _)| *until <= now)
@@ -223,7 +223,7 @@ impl<G: Grant> Sessions<G> {
                 self.sessions.get_mut(&key).filter(|session| session.holdings.valid_grant_count() == 0)
             {
                 session.leave_queues(now, &mut self.effects);
-                self.settle(now, key);
+                self.clean_up(now, key);
             }
         }
     }
@@ -244,7 +244,7 @@ impl<G: Grant> Sessions<G> {
 
     /// Takes time linear in the number of sessions and locks.
     pub(crate) fn counts(&self) -> Counts {
-        let mut counts = Counts { sessions: self.sessions.len(), expired: self.expired, ..Counts::default() };
+        let mut counts = Counts { sessions: self.sessions.len(), expired: self.expired_count, ..Counts::default() };
         for session in self.sessions.values() {
             let held = session.holdings.valid_grant_count();
             let waiting = session.awaited_lock_count();
@@ -266,13 +266,13 @@ impl<G: Grant> Sessions<G> {
         let session = session.ok_or(Refusal::Gone)?;
         session.renew(now);
         let result = handle(session, &mut self.effects);
-        self.settle(now, key);
+        self.clean_up(now, key);
         result
     }
 
     /// Cleans up one session's expired waits and guarantees, or the session itself, and updates the indexes.
     /// Afterwards, the session has no timer at or before `now`.
-    fn settle(&mut self, now: Duration, key: SessionKey) {
+    fn clean_up(&mut self, now: Duration, key: SessionKey) {
         let Some(session) = self.sessions.get_mut(&key) else { return };
         if session.is_closed {
             // A repeated open must not find a closed session.
@@ -280,7 +280,7 @@ impl<G: Grant> Sessions<G> {
                 self.by_request_id.remove(&request_id);
             }
         } else if session.is_over(now) {
-            self.expired += 1;
+            self.expired_count += 1;
             return self.remove(key, Ending::Expired);
         }
 

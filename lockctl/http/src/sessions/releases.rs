@@ -14,7 +14,7 @@ pub(super) struct Releases {
     /// The keys of `latest`, oldest first. At most [`LOCKS_MAX`].
     order: VecDeque<Item>,
     /// Highest sequence number among the forgotten releases. For a new acquire, it applies to all locks.
-    forgotten: Option<u64>,
+    highest_forgotten_sequence: Option<u64>,
 }
 
 /// The releases of one lock.
@@ -56,14 +56,15 @@ impl Releases {
         }
         if self.order.len() > LOCKS_MAX {
             let oldest = self.order.pop_front().and_then(|item| self.latest.remove(&item));
-            self.forgotten = self.forgotten.max(oldest.and_then(|release| release.sequence));
+            self.highest_forgotten_sequence =
+                self.highest_forgotten_sequence.max(oldest.and_then(|release| release.sequence));
         }
     }
 
     /// Whether a later release has overtaken an acquire. `wait` is the acquire's id if it is already waiting.
     pub(super) fn have_overtaken(&self, sent: Sent, items: &[Item], wait: Option<WaitId>) -> bool {
         // We don't know which lock a forgotten release was for, so it may have been one of these.
-        if wait.is_none() && sent.is_before(self.forgotten) {
+        if wait.is_none() && sent.is_before(self.highest_forgotten_sequence) {
             return true;
         }
         items.iter().filter_map(|item| self.latest.get(item)).any(|release| release.is_later_than(sent, wait))

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::holdings::Holdings;
 use super::releases::Releases;
-use super::{Asked, Effect, Grant, GrantKind, Item, LostLock, NewSession, Refusal, Sent, SessionKey, WaitId, Wanted};
+use super::{
+    Effect, Grant, GrantKind, Item, LostLock, NewSession, Refusal, RequestResult, Sent, SessionKey, WaitId, Wanted,
+};
 
 enum Progress<G> {
     Acquiring,
@@ -30,7 +32,7 @@ impl<G> Wait<G> {
         if let Progress::Granted(grants) = self.progress {
             effects.extend(grants.into_iter().map(Effect::Release));
         }
-        effects.push(Effect::Over(self.id));
+        effects.push(Effect::EndWait(self.id));
     }
 }
 
@@ -109,12 +111,12 @@ impl<G: Grant> Session<G> {
         wanted: &Wanted,
         earlier: Option<WaitId>,
         effects: &mut Vec<Effect<G>>,
-    ) -> Result<Option<Asked>, Refusal> {
+    ) -> Result<Option<RequestResult>, Refusal> {
         if self.releases.have_overtaken(sent, &wanted.items, earlier) {
             return Err(Refusal::Overtaken);
         }
         if let Some(held) = self.holdings.acquire(now, sent, wanted)? {
-            return Ok(Some(Asked::Held(held)));
+            return Ok(Some(RequestResult::Held(held)));
         }
         // Only a new request can confirm a loss. One that is already waiting was sent before any later report of a
         // loss.
@@ -136,7 +138,7 @@ impl<G: Grant> Session<G> {
                 if is_new_caller {
                     wait.callers += 1;
                 }
-                Ok(Some(Asked::Waits(wait.id)))
+                Ok(Some(RequestResult::Waits(wait.id)))
             }
             Progress::Granted(grants) => {
                 self.waits.remove(index);
@@ -158,13 +160,13 @@ impl<G: Grant> Session<G> {
         wanted: &Wanted,
         grants: Vec<G>,
         effects: &mut Vec<Effect<G>>,
-    ) -> Option<Asked> {
+    ) -> Option<RequestResult> {
         for grant in grants {
             self.holdings.insert(grant, effects);
         }
         let answer = self.holdings.acquire(now, sent, wanted);
         if let Ok(Some(held)) = answer {
-            return Some(Asked::Held(held));
+            return Some(RequestResult::Held(held));
         }
 
         // A grant was lost before the caller was told about it, so the session releases them all and asks again.
@@ -209,7 +211,7 @@ impl<G: Grant> Session<G> {
         match self.waits.iter_mut().find(|wait| wait.id == id) {
             Some(wait) => {
                 wait.progress = result.map_or_else(Progress::Refused, Progress::Granted);
-                effects.push(Effect::Over(id));
+                effects.push(Effect::EndWait(id));
             }
             None => effects.extend(result.into_iter().flatten().map(Effect::Release)),
         }

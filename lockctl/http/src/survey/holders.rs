@@ -91,9 +91,9 @@ impl HolderFacts {
 pub(super) struct ShownLocks(Mutex<BTreeMap<LockName, ShownLock>>);
 
 struct ShownLock {
-    shown: Instant,
+    last_shown_at: Instant,
     /// `None` until the first query.
-    asked: Option<Instant>,
+    last_queried_at: Option<Instant>,
     /// The latest result.
     forced: BTreeMap<SessionId, u64>,
 }
@@ -102,9 +102,12 @@ impl ShownLocks {
     pub(super) fn add(&self, name: &LockName) {
         let mut locks = self.0.lock();
         if let Some(lock) = locks.get_mut(name) {
-            lock.shown = Instant::now();
+            lock.last_shown_at = Instant::now();
         } else if locks.len() < SHOWN_MAX {
-            locks.insert(name.clone(), ShownLock { shown: Instant::now(), asked: None, forced: BTreeMap::new() });
+            locks.insert(
+                name.clone(),
+                ShownLock { last_shown_at: Instant::now(), last_queried_at: None, forced: BTreeMap::new() },
+            );
         }
     }
 
@@ -119,7 +122,7 @@ impl ShownLocks {
         let mut locks = self.0.lock();
         for (name, answer) in names.iter().zip(answers) {
             if let Some(lock) = locks.get_mut(name) {
-                lock.asked = Some(Instant::now());
+                lock.last_queried_at = Some(Instant::now());
                 lock.forced = answer.unwrap_or_default();
             }
         }
@@ -131,10 +134,10 @@ impl ShownLocks {
     fn next_locks_to_query(&self, prefixes: &[String]) -> Vec<LockName> {
         let mut locks = self.0.lock();
         locks.retain(|name, lock| {
-            lock.shown.elapsed() < SHOWN_FOR && prefixes.iter().any(|prefix| name.as_str().starts_with(prefix))
+            lock.last_shown_at.elapsed() < SHOWN_FOR && prefixes.iter().any(|prefix| name.as_str().starts_with(prefix))
         });
         let (forced, mut others): (Vec<_>, Vec<_>) = locks.iter().partition(|(_, lock)| !lock.forced.is_empty());
-        others.sort_by_key(|(_, lock)| lock.asked);
+        others.sort_by_key(|(_, lock)| lock.last_queried_at);
         others.truncate(QUERIES_PER_REFRESH_MAX);
         forced.into_iter().chain(others).map(|(name, _)| name.clone()).collect()
     }

@@ -31,9 +31,9 @@ pub(super) struct Index {
     locks: Option<WatchedState>,
     semaphores: Option<BTreeMap<LockName, SemaphoreEntry>>,
     /// The prefixes whose locks have been read.
-    read_locks: BTreeSet<String>,
+    loaded_lock_prefixes: BTreeSet<String>,
     /// The prefixes whose semaphores have been read.
-    read_semaphores: BTreeSet<String>,
+    loaded_semaphore_prefixes: BTreeSet<String>,
     pub(super) history: History,
 }
 
@@ -80,7 +80,7 @@ impl Index {
     }
 
     pub(super) fn is_loaded(&self, prefixes: &[String]) -> bool {
-        self.read_locks.iter().eq(prefixes) && self.read_semaphores.iter().eq(prefixes)
+        self.loaded_lock_prefixes.iter().eq(prefixes) && self.loaded_semaphore_prefixes.iter().eq(prefixes)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -101,7 +101,7 @@ impl Index {
         let others = self.locks.take().into_iter().flat_map(|state| state.locks);
         let others = others.filter(|(name, _)| !name.as_str().starts_with(prefix));
         self.locks = Some(WatchedState { op: 0, locks: others.chain(locks).collect() });
-        self.read_locks.insert(prefix.to_owned());
+        self.loaded_lock_prefixes.insert(prefix.to_owned());
         self.history.since_ms = now_ms;
     }
 
@@ -113,7 +113,7 @@ impl Index {
         let all = self.semaphores.get_or_insert_default();
         all.retain(|name, _| !name.as_str().starts_with(prefix));
         all.extend(semaphores.into_iter().map(|it| (it.name.clone(), it)));
-        self.read_semaphores.insert(prefix.to_owned());
+        self.loaded_semaphore_prefixes.insert(prefix.to_owned());
     }
 
     pub(super) fn on_lock(&mut self, mut event: LockEvent, now_ms: u64) {
@@ -194,7 +194,7 @@ impl Index {
                 if let Row::Lock(lock) = row {
                     shown.add(&lock.name);
                 }
-                row.listed(&mut matcher, now_ms, facts, &is_caller)
+                row.to_json(&mut matcher, now_ms, facts, &is_caller)
             },
         )
     }
@@ -292,7 +292,7 @@ impl<'a> Row<'a> {
     }
 
     /// Returns the row as JSON, with at most [`PARTIES_MAX`] holders and waiters, preferring those that match.
-    fn listed(
+    fn to_json(
         self,
         matcher: &mut Matcher,
         now_ms: u64,

@@ -19,7 +19,7 @@ struct State<T> {
     latest: Latest<T>,
     is_reading: bool,
     /// The earliest time for the next refresh.
-    due: Option<Instant>,
+    next_refresh_at: Option<Instant>,
 }
 
 /// The results of the refreshes so far.
@@ -41,7 +41,7 @@ impl<T: Default + Send + Sync + 'static> Refreshed<T> {
         read: impl Future<Output = Result<(T, usize), QueryError>> + Send + 'static,
     ) -> Latest<T> {
         let must_read = self.0.send_if_modified(|state| {
-            let is_due = state.due.is_none_or(|due| due <= Instant::now());
+            let is_due = state.next_refresh_at.is_none_or(|due| due <= Instant::now());
             if !is_due || state.is_reading {
                 return false;
             }
@@ -71,7 +71,7 @@ impl<T: Default + Send + Sync + 'static> Refreshed<T> {
 impl<T> State<T> {
     fn finish(&mut self, read: Result<(T, usize), QueryError>, began_ms: u64) {
         self.is_reading = false;
-        self.due = Some(Instant::now() + read_pause(read.as_ref().map_or(0, |(_, rows)| *rows)));
+        self.next_refresh_at = Some(Instant::now() + read_pause(read.as_ref().map_or(0, |(_, rows)| *rows)));
         match read {
             Ok((copy, _)) => {
                 self.latest = Latest { copy: Some(Arc::new(copy)), updated_ms: Some(began_ms), problem: None };

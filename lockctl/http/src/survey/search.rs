@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::history::SessionIdentity;
-use crate::jobs::{listed, urgency};
+use crate::jobs::{job_json, urgency};
 use crate::requests::{Search, Sort};
 
 /// A session in a row.
@@ -159,7 +159,7 @@ pub(super) fn jobs<'a>(jobs: impl Iterator<Item = &'a Job>, search: &Search, now
     let mut matcher = Matcher::new(&search.text);
     let found = jobs.filter(|job| matcher.matches_run(&job.run));
     let compare = |one: &&Job, other: &&Job| compare_jobs(one, other, search.sort, now_ms);
-    page(found.collect(), search, |job| is_exact(search, job.run.name.as_str()), compare, |job| listed(job, now_ms))
+    page(found.collect(), search, |job| is_exact(search, job.run.name.as_str()), compare, |job| job_json(job, now_ms))
 }
 
 /// Orders jobs by their latest runs. [`Sort::Waiting`] puts the most urgent first, followed by those with a schedule.

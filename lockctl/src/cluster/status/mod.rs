@@ -88,7 +88,7 @@ pub(crate) struct Cluster {
 /// Whether the cluster is serving requests and, if not, why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    pub(crate) serves: bool,
+    pub(crate) is_serving: bool,
     /// The first line is the summary, and each following line describes one member.
     pub(crate) lines: Vec<String>,
 }
@@ -96,7 +96,7 @@ pub(crate) struct Verdict {
 impl Verdict {
     /// Renders all lines, with the first in green or red.
     pub(crate) fn render(&self, layout: Layout) -> String {
-        let style = if self.serves { GOOD } else { BAD };
+        let style = if self.is_serving { GOOD } else { BAD };
         let line = |(index, line): (usize, &String)| {
             let wrapped = layout.wrap(line);
             if index == 0 { layout.paint(style, wrapped.trim_end()) + "\n" } else { wrapped }
@@ -275,11 +275,11 @@ impl Cluster {
     /// Whether the cluster can handle operator calls and, if not, why.
     pub(crate) fn verdict(&self) -> Verdict {
         if !self.has_any_response() {
-            return Verdict { serves: false, lines: vec!["not serving: no member is responding".to_owned()] };
+            return Verdict { is_serving: false, lines: vec!["not serving: no member is responding".to_owned()] };
         }
         let Some(view) = &self.status.view else {
             let lines = [vec!["not serving: the cluster has not formed yet".to_owned()], self.wait_lines()].concat();
-            return Verdict { serves: false, lines };
+            return Verdict { is_serving: false, lines };
         };
 
         // A primary that is cut off can still report that it is active, so we also need evidence of a majority.
@@ -288,21 +288,21 @@ impl Cluster {
         let can_commit = self.has_majority() || self.has_committed;
         if primary_reports_serving && can_commit {
             let lines = [vec![self.serving_summary(view)], self.restrictions(), self.silent_members()].concat();
-            return Verdict { serves: true, lines };
+            return Verdict { is_serving: true, lines };
         }
 
         // Hidden members were not queried, so counting the responses would be misleading.
         if let Some(id) = self.status.reported_by {
             let summary = format!("not serving: member {id} cannot reach an active primary");
             return Verdict {
-                serves: false,
+                is_serving: false,
                 lines: [vec![summary], self.silent_members(), self.wait_lines()].concat(),
             };
         }
 
         let summary = self.outage_summary(view);
         let lines = [vec![summary], self.silent_members(), self.wait_lines(), self.unreached_primary_lines()].concat();
-        Verdict { serves: false, lines }
+        Verdict { is_serving: false, lines }
     }
 
     /// Returns the first line for a cluster that can commit. After a restore, it serves operators but not yet clients.
@@ -349,14 +349,14 @@ impl Cluster {
         // The primary of a restored cluster says which of the two to keep, but only until its waiting period starts
         // counting down.
         let advice = statuses(&self.reports).filter(|status| waits_for_old_members(status)).filter_map(wait_line);
-        Verdict { serves: false, lines: [summary].into_iter().chain(advice).collect() }
+        Verdict { is_serving: false, lines: [summary].into_iter().chain(advice).collect() }
     }
 
     /// The verdict shown in the status. During the waiting period after a restore, the cluster commits but has no
     /// sessions.
     pub(crate) fn verdict_for_clients(&self) -> Verdict {
         let verdict = self.verdict_for_operators();
-        Verdict { serves: verdict.serves && !self.is_in_waiting_period(), ..verdict }
+        Verdict { is_serving: verdict.is_serving && !self.is_in_waiting_period(), ..verdict }
     }
 
     /// A warning for the operator if several clusters are active.

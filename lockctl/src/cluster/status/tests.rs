@@ -38,9 +38,9 @@ fn a_second_cluster_is_unsafe_only_if_it_serves() {
         let own = [report(1, Role::Primary, Some(view(4, 1))), report(2, Role::Backup, Some(view(4, 1)))];
         Cluster::new([own.to_vec(), vec![other]].concat()).verdict_for_operators()
     };
-    assert!(verdict(Role::Backup).serves);
+    assert!(verdict(Role::Backup).is_serving);
     let lines = vec![format!("unsafe: 2 clusters are active and can grant the same lock; {TWO_CLUSTERS}")];
-    assert_eq!(verdict(Role::Primary), Verdict { serves: false, lines });
+    assert_eq!(verdict(Role::Primary), Verdict { is_serving: false, lines });
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn the_newest_view_wins_and_a_former_primary_is_not_shown_as_primary() {
     assert_eq!(roles, [Role::Backup, Role::Primary, Role::Unreachable]);
     assert_eq!(cluster.status.view.as_ref().map(|view| view.id), Some(4));
     let lines = ["serving: view 4, primary 2, 2 of 3 members in sync", "member 3 is not responding: refused"];
-    assert_eq!(cluster.verdict(), Verdict { serves: true, lines: lines.map(str::to_owned).into() });
+    assert_eq!(cluster.verdict(), Verdict { is_serving: true, lines: lines.map(str::to_owned).into() });
     assert!(cluster.warnings().is_empty());
 }
 
@@ -93,7 +93,7 @@ fn a_primary_that_opens_no_sessions_says_so() {
         status.waits_for = Some("opens no sessions for 3541 s".to_owned());
     }
     let verdict = Cluster::new(reports).verdict();
-    assert!(verdict.serves && verdict.lines[1] == "member 1: opens no sessions for 3541 s", "{verdict:?}");
+    assert!(verdict.is_serving && verdict.lines[1] == "member 1: opens no sessions for 3541 s", "{verdict:?}");
 }
 
 #[test]
@@ -118,12 +118,12 @@ fn the_json_has_exactly_the_documented_keys_and_nulls_for_unreachable_members() 
 fn a_primary_without_a_majority_is_not_serving_whatever_it_reports() {
     let mut cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), silent(2), silent(3)]);
     let verdict = cluster.verdict();
-    assert_eq!((verdict.serves, verdict.lines.len()), (false, 3));
+    assert_eq!((verdict.is_serving, verdict.lines.len()), (false, 3));
     assert_eq!(verdict.lines[0], "not serving: 1 of 3 members is responding, 2 are needed");
     assert!(!cluster.is_in_sync(&cluster.status.members[1]), "it does not answer");
     // The primary can reach the others, but we cannot.
     cluster.on_committed();
-    assert!(cluster.verdict().serves && cluster.is_in_sync(&cluster.status.members[1]));
+    assert!(cluster.verdict().is_serving && cluster.is_in_sync(&cluster.status.members[1]));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn the_majority_counts_responding_voters_but_not_learners() {
         let role = |id| if id == 1 { Role::Primary } else { Role::Backup };
         Cluster::new(answering.iter().map(|id| report(*id, role(*id), Some(view.clone()))).collect()).verdict()
     };
-    assert!(of_five(&[1, 2, 3]).serves);
+    assert!(of_five(&[1, 2, 3]).is_serving);
     assert_eq!(of_five(&[1, 2, 6]).lines[0], "not serving: 2 of 5 members are responding, 3 are needed");
     let without_primary = of_five(&[2, 3, 4]);
     assert_eq!(without_primary.lines[0], "not serving: the primary of view 4, member 1, is not responding");
@@ -156,7 +156,7 @@ fn a_backup_in_contact_with_a_primary_that_this_host_cannot_reach_is_reported() 
         status.waits_for = None;
     }
     let verdict = Cluster::new(reports).verdict();
-    assert!(!verdict.serves && verdict.lines[3].starts_with("member 2 can reach the primary"), "{verdict:?}");
+    assert!(!verdict.is_serving && verdict.lines[3].starts_with("member 2 can reach the primary"), "{verdict:?}");
 }
 
 #[test]

@@ -122,7 +122,7 @@ async fn measure(
     let uncached_us = measure_uncached(client, &names, options.duration).await?;
     let in_flight = options.in_flight;
     let acquired = per_second(clients, options.duration, &Work::Throughput { names: &names, in_flight })?;
-    let hand_over = Work::HandOver { name: names.new_name(), last: AtomicU64::default() };
+    let hand_over = Work::HandOver { name: names.new_name(), highest_token: AtomicU64::default() };
     let changes = per_second(clients, options.duration, &hand_over)?;
     let fail_over_gap_ms = match primary {
         Some(pid) => Some(measure_failover_gap(client, &names, pid).await?.as_secs_f64() * 1e3),
@@ -211,7 +211,7 @@ enum Work<'a> {
     Throughput { names: &'a Names, in_flight: u16 },
     /// Acquires one lock that all clients want. A fencing token above all earlier ones shows that
     /// the holder has changed.
-    HandOver { name: String, last: AtomicU64 },
+    HandOver { name: String, highest_token: AtomicU64 },
 }
 
 /// Returns the total events per second across all clients.
@@ -247,7 +247,7 @@ impl Work<'_> {
                 let tasks = (0..*in_flight).map(|_| acquire_new_locks(client, names, until));
                 Ok(try_join_all(tasks).await?.into_iter().sum())
             }
-            Work::HandOver { name, last } => {
+            Work::HandOver { name, highest_token: last } => {
                 let mut changes = 0;
                 while Instant::now() < until {
                     let guard = client.acquire(name, Mode::Exclusive).await?;

@@ -14,7 +14,7 @@ use lock_client::{
 use serde::Serialize;
 
 use crate::cluster::listings::lock_with_values;
-use crate::commands::parties::{PartyJson, ResourceJson, deadline, resource, share, wait, who};
+use crate::commands::parties::{PartyJson, ResourceJson, deadline, describe_party, resource, share, wait};
 use crate::output::reservation::describe;
 use crate::output::table::Layout;
 use crate::output::text::{age, count, with_value};
@@ -169,7 +169,7 @@ impl<'a> Chain<'a> {
         }
         if !self.blockers.is_empty() {
             let line = |(held, holder): &(&Resource, &Party)| {
-                format!("{} holds {}{}", who(holder), resource(held), with_value(self.value(held, holder)))
+                format!("{} holds {}{}", describe_party(holder), resource(held), with_value(self.value(held, holder)))
             };
             let title = "ultimately blocked by:\n".to_owned();
             paragraphs.push(title + &lines(&self.blockers, "holder", line, layout));
@@ -207,7 +207,7 @@ impl<'a> Chain<'a> {
     }
 
     fn waiter_line(&self, waiter: &Party) -> String {
-        format!("waits {:>7}  {}, {}", age(waiter.since_ms), who(waiter), share(waiter))
+        format!("waits {:>7}  {}, {}", age(waiter.since_ms), describe_party(waiter), share(waiter))
             + &self.enclosing_runs_text(waiter)
     }
 
@@ -222,8 +222,8 @@ impl<'a> Chain<'a> {
         let state = with_value(self.value(held, holder)) + &state;
         let (who, state) = match self.reservations.get(&holder.session) {
             Some(reservation) if reservation.id == holder.session => (describe(reservation), state),
-            Some(reservation) => (who(holder), format!("{state}; {}", describe(reservation))),
-            None => (who(holder), state),
+            Some(reservation) => (describe_party(holder), format!("{state}; {}", describe(reservation))),
+            None => (describe_party(holder), state),
         };
         format!("holds {:>7}  {who}, {}, token {}{state}", age(holder.since_ms), share(holder), holder.number)
     }

@@ -34,7 +34,7 @@ pub(crate) enum Cause {
     /// The lock is lost, or is about to be lost.
     Lease,
     /// The same, and one of the command's processes cannot be paused.
-    NoPause,
+    PauseFailed,
     /// `lockctl` received SIGTERM, and the pause did not end in time.
     Sigterm,
     MaxHold,
@@ -146,7 +146,7 @@ impl Countdown {
             let has_time_for_term = valid_for > KILL_MARGIN;
             let must_ask = (is_term_due || is_pause_due) && has_time_for_term;
             if must_ask && !can_pause() {
-                return Some(self.end(now, valid_for, Cause::NoPause));
+                return Some(self.end(now, valid_for, Cause::PauseFailed));
             }
             if is_pause_due {
                 self.enter(Stage::Paused { at: now });
@@ -243,7 +243,7 @@ impl Countdown {
 
     /// Time until a pause is due, unless the lease is renewed.
     fn until_pause(&self, valid_for: Duration) -> Duration {
-        valid_for.saturating_sub(KILL_MARGIN + self.schedule.pausing())
+        valid_for.saturating_sub(KILL_MARGIN + self.schedule.pause_timeout())
     }
 
     /// Time until SIGTERM is due, unless the lease is renewed.
@@ -270,7 +270,7 @@ impl Countdown {
     ///
     /// Only call this during a pause, so that SIGTERM never follows SIGTERM or SIGKILL.
     pub(crate) fn on_pause_failed(&mut self, now: Duration, valid_for: Duration) -> Step {
-        self.end(now, valid_for, Cause::NoPause)
+        self.end(now, valid_for, Cause::PauseFailed)
     }
 
     /// Records that the first process has exited.
@@ -486,8 +486,8 @@ mod tests {
     fn a_command_that_cannot_be_paused_is_terminated_as_if_it_had_no_outage_grace_period() {
         let mut countdown = pausing(None);
         let steps = [3251, 3250, 250].map(|left| countdown.on_time(ms(7), ms(left), || false));
-        assert_eq!(steps, [None, Some(Step::Terminate(Cause::NoPause)), Some(Step::Kill(Cause::NoPause))]);
-        for (left, step) in [(251, Step::Terminate(Cause::NoPause)), (250, Step::Kill(Cause::NoPause))] {
+        assert_eq!(steps, [None, Some(Step::Terminate(Cause::PauseFailed)), Some(Step::Kill(Cause::PauseFailed))]);
+        for (left, step) in [(251, Step::Terminate(Cause::PauseFailed)), (250, Step::Kill(Cause::PauseFailed))] {
             let mut countdown = pausing(None);
             assert_eq!(countdown.on_time(ms(7), ms(1250), || true), Some(Step::Pause));
             assert_eq!(countdown.on_pause_failed(ms(7), ms(left)), step);

@@ -24,13 +24,13 @@ pub(crate) struct Daemons {
 impl Daemons {
     /// Whether the process is a daemon.
     pub(crate) fn contains(&self, process: &Descendant) -> bool {
-        detached(process).is_some_and(|session| !self.workers.contains(&session))
+        detached_session(process).is_some_and(|session| !self.workers.contains(&session))
     }
 
     /// Records the processes that a search found.
     pub(crate) fn on_search(&mut self, now: Duration, all: &[Descendant]) {
         let since = |session| (session, self.detached_at.get(&session).copied().unwrap_or(now));
-        self.detached_at = all.iter().filter_map(detached).map(since).collect();
+        self.detached_at = all.iter().filter_map(detached_session).map(since).collect();
         self.last_workers = sessions(all.iter().filter(|it| !self.contains(it)));
     }
 
@@ -58,13 +58,13 @@ impl Daemons {
 
     /// Whether the process is a daemon whose session a search had found without a parent by this `time`.
     fn was_daemon_at(&self, process: &Descendant, time: Duration) -> bool {
-        let Some(session) = detached(process) else { return false };
+        let Some(session) = detached_session(process) else { return false };
         let Some(&detached_at) = self.detached_at.get(&session) else { return false };
         self.contains(process) && detached_at <= time
     }
 }
 
-fn detached(process: &Descendant) -> Option<RawPid> {
+fn detached_session(process: &Descendant) -> Option<RawPid> {
     process.detached_with.map(Pid::as_raw_pid)
 }
 

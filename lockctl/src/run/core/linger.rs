@@ -17,7 +17,7 @@ const LINGER_AFTER_FAILURE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Linger {
     /// The value of `--linger`, which replaces both defaults.
-    explicit: Option<Duration>,
+    explicit_length: Option<Duration>,
     has_stop_signal: bool,
     has_succeeded: bool,
     /// When the leftovers get SIGTERM. `None` while the first process is running.
@@ -28,7 +28,7 @@ pub(super) struct Linger {
 
 impl Linger {
     pub(super) fn new(explicit: Option<Duration>) -> Self {
-        Linger { explicit, has_stop_signal: false, has_succeeded: false, end: None, report_at: None }
+        Linger { explicit_length: explicit, has_stop_signal: false, has_succeeded: false, end: None, report_at: None }
     }
 
     pub(super) fn end(&self) -> Option<Duration> {
@@ -42,13 +42,13 @@ impl Linger {
 
     /// Whether the run succeeds only if the lingering processes finish undisturbed (P7).
     pub(super) fn awaits_work(&self) -> bool {
-        self.has_succeeded && self.explicit.is_none()
+        self.has_succeeded && self.explicit_length.is_none()
     }
 
     fn length(&self) -> Duration {
         let default =
             if self.has_succeeded && !self.has_stop_signal { LINGER_AFTER_SUCCESS } else { LINGER_AFTER_FAILURE };
-        self.explicit.unwrap_or(default)
+        self.explicit_length.unwrap_or(default)
     }
 
     /// Starts the wait, once the first process has exited.

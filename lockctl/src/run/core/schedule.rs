@@ -83,7 +83,7 @@ impl Schedule {
     }
 
     /// How long a pause or a resume may take. A pause starts this much earlier than SIGKILL would be sent.
-    pub(crate) fn pausing(&self) -> Duration {
+    pub(crate) fn pause_timeout(&self) -> Duration {
         (self.lease / 10).min(PAUSING_MAX)
     }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::browser::Browser;
 use super::caller::{Process, Service, agent};
-use super::has;
+use super::is_installed;
 use crate::permissions::{REMEDY, Site};
 use crate::program::{exit_of, lockctl, until};
 
@@ -70,7 +70,7 @@ fn a_service_with_a_certificate_starts_only_with_a_token_or_if_it_trusts_local_p
 
 #[test]
 fn a_service_with_a_certificate_needs_no_token_on_a_local_socket() {
-    if !has("curl") {
+    if !is_installed("curl") {
         return;
     }
     let site = Site::start(None);
@@ -95,7 +95,7 @@ fn the_token_gives_no_permission_that_the_certificate_lacks() {
 
 #[test]
 fn the_manuals_commands_start_the_service_and_send_its_token() {
-    if !has("curl") {
+    if !is_installed("curl") {
         return;
     }
     let page = include_str!("../../../../docs/operate/http-service.md");
@@ -149,13 +149,13 @@ fn the_page_asks_for_the_token_and_explains_why_it_cannot_force_a_release() {
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
 
     page.wait("document.getElementById('sign-in').open");
-    page.value(&format!("document.getElementById('sign-in-token').value = {token}"));
+    page.evaluate(&format!("document.getElementById('sign-in-token').value = {token}"));
     page.click("#sign-in button");
-    page.shows("#rows", "deploy");
+    page.wait_for_text("#rows", "deploy");
 
-    page.value("location.hash = 'lock=deploy'");
+    page.evaluate("location.hash = 'lock=deploy'");
     page.click("#details .take");
-    page.value(&format!("document.getElementById('force-token').value = {token}"));
+    page.evaluate(&format!("document.getElementById('force-token').value = {token}"));
     page.click("#force .danger");
-    page.shows("#force-problem", REMEDY);
+    page.wait_for_text("#force-problem", REMEDY);
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use super::caller::Process;
-use super::has;
+use super::is_installed;
 use crate::program::{Lines, until};
 
 /// WebDriver key codes, for [`Browser::press`].
@@ -47,7 +47,7 @@ fn start_driver() -> Option<(Process, String)> {
 impl Browser {
     /// Opens a page in a window of this width. Returns `None` if Chromium is not installed.
     pub(crate) fn open(url: &str, width: u32, scheme: &str) -> Option<Browser> {
-        if !has("chromedriver") || !has("chromium") {
+        if !is_installed("chromedriver") || !is_installed("chromium") {
             return None;
         }
         let (driver, port) = (0..3).find_map(|_| start_driver()).expect("the driver prints its port");
@@ -103,18 +103,18 @@ impl Browser {
     }
 
     /// Evaluates a JavaScript expression.
-    pub(crate) fn value(&self, expression: &str) -> Value {
+    pub(crate) fn evaluate(&self, expression: &str) -> Value {
         let script = json!({ "script": format!("return {expression}"), "args": [] });
         send(&format!("{}/execute/sync", self.session), &script)
     }
 
     /// Waits until a JavaScript expression is true.
     pub(crate) fn wait(&self, expression: &str) {
-        until(expression, || self.value(expression) == true);
+        until(expression, || self.evaluate(expression) == true);
     }
 
     /// Waits until the first element that matches this selector contains `text`.
-    pub(crate) fn shows(&self, selector: &str, text: &str) {
+    pub(crate) fn wait_for_text(&self, selector: &str, text: &str) {
         self.wait(&format!("document.querySelector('{selector}')?.textContent.includes({})", json!(text)));
     }
 
@@ -132,19 +132,19 @@ impl Browser {
 
     /// The text of the first element that matches this selector.
     pub(crate) fn text(&self, selector: &str) -> String {
-        self.value(&format!("document.querySelector('{selector}').textContent")).as_str().expect(selector).to_owned()
+        self.evaluate(&format!("document.querySelector('{selector}').textContent")).as_str().expect(selector).to_owned()
     }
 
     /// Enters an access token into the form with this id, and submits it.
     pub(crate) fn submit_token(&self, form: &str, token: &str) {
-        self.value(&format!("document.getElementById('{form}-token').value = {}", json!(token)));
+        self.evaluate(&format!("document.getElementById('{form}-token').value = {}", json!(token)));
         self.click(&format!("#{form} .buttons :last-child"));
     }
 
     /// Types `text` into the search box.
     pub(crate) fn search(&self, text: &str) {
-        self.value(&format!("document.getElementById('search').value = {}", json!(text)));
-        self.value("document.getElementById('search').dispatchEvent(new Event('input'))");
+        self.evaluate(&format!("document.getElementById('search').value = {}", json!(text)));
+        self.evaluate("document.getElementById('search').dispatchEvent(new Event('input'))");
     }
 
     /// The errors that the page has raised.

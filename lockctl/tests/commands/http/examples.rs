@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use test_size::short_or_long;
 
 use super::caller::{Process, Service, agent};
-use super::has;
+use super::is_installed;
 use crate::program::{exit_of, signal, until};
 use crate::server::Server;
 
@@ -170,14 +170,14 @@ impl Example {
 
 #[test]
 fn the_shell_example_is_safe_to_copy() {
-    if has("curl") && has("setsid") {
+    if is_installed("curl") && is_installed("setsid") {
         Example::new(&["sh", &source("with-lock.sh"), "sh", "-c", WORK, "work"]).assert_safe();
     }
 }
 
 #[test]
 fn the_java_example_is_safe_to_copy() {
-    if has("javac") {
+    if is_installed("javac") {
         let compile = ["javac", "-Xlint:all", "-Werror", "-d", ".", &source("Backup.java")];
         Example::new(&["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".", "Backup"])
             .build(&compile)

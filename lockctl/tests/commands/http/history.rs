@@ -37,23 +37,27 @@ fn after_a_restart_the_page_leads_from_a_job_to_the_holder_that_delayed_it() {
 
     let Some(page) = Browser::open(&format!("{}/#list=jobs", service.url), 390, "dark") else { return };
     page.click("#rows .name");
-    page.shows("#run-waits .own", "for db/schema behind <b>alice");
+    page.wait_for_text("#run-waits .own", "for db/schema behind <b>alice");
     page.click("#run-waits .name");
-    page.shows("#history .notice", "<i>OPS-7");
-    page.value("location.reload()");
+    page.wait_for_text("#history .notice", "<i>OPS-7");
+    page.evaluate("location.reload()");
     page.wait(
         "['.stretch.wait', '.stretch.forced', '.axis .gap', '.axis .outage'].every((it) => document.querySelector(it))",
     );
-    assert_eq!(page.value("document.querySelector('.stretch.wait').offsetWidth > 10"), true, "the link keeps the zoom");
-    page.shows(".records", "Taken by force");
-    page.shows("#history .outages", "Outage of");
+    assert_eq!(
+        page.evaluate("document.querySelector('.stretch.wait').offsetWidth > 10"),
+        true,
+        "the link keeps the zoom"
+    );
+    page.wait_for_text(".records", "Taken by force");
+    page.wait_for_text("#history .outages", "Outage of");
     page.wait("document.getElementById('details').scrollWidth <= document.getElementById('details').clientWidth");
-    page.value("location.hash = 'list=waits&text=ALICE'");
-    page.shows("#rows", "db/schema");
-    assert_eq!(page.value("document.querySelectorAll('b, i').length"), 0);
+    page.evaluate("location.hash = 'list=waits&text=ALICE'");
+    page.wait_for_text("#rows", "db/schema");
+    assert_eq!(page.evaluate("document.querySelectorAll('b, i').length"), 0);
     assert_eq!(page.errors(), [""; 0]);
-    page.value("location.hash = 'lock=a&since=teatime'");
-    page.shows("#history-problem", "teatime");
+    page.evaluate("location.hash = 'lock=a&since=teatime'");
+    page.wait_for_text("#history-problem", "teatime");
 }
 
 #[test]
@@ -89,18 +93,18 @@ fn the_kind_filter_applies_before_the_limit_and_paging_handles_equal_start_times
         |rows: usize| page.wait(&format!("document.querySelectorAll('.records tbody tr').length === {rows}"));
     has_rows(1);
     // With small pages, the test does not need a thousand records.
-    page.value(
+    page.evaluate(
         "void (fetch = ((real) => (path, options) => real(path.replace('limit=1000', 'limit=2'), options))(fetch))",
     );
-    page.value("location.hash = 'semaphore=a'");
-    page.shows(".pages", "latest 2 records. Show earlier records");
+    page.evaluate("location.hash = 'semaphore=a'");
+    page.wait_for_text(".pages", "latest 2 records. Show earlier records");
     page.click(".pages a");
-    page.shows(".pages", "2 earlier records. Show earlier records");
+    page.wait_for_text(".pages", "2 earlier records. Show earlier records");
     page.click(".pages a");
     has_rows(1);
-    page.shows(".pages", "1 earlier record. Back to the latest");
+    page.wait_for_text(".pages", "1 earlier record. Back to the latest");
     // A different span starts on its first page.
     page.click("#history-span a");
-    page.shows(".pages", "latest 2 records");
+    page.wait_for_text(".pages", "latest 2 records");
     assert_eq!(page.errors(), [""; 0]);
 }

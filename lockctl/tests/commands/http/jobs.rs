@@ -10,7 +10,7 @@ use test_size::short_or_long;
 
 use super::browser::Browser;
 use super::caller::Service;
-use crate::once::{just_before_period, latest};
+use crate::once::{just_before_period, latest_run};
 use crate::program::until;
 use crate::server::Server;
 
@@ -36,7 +36,7 @@ fn a_request_just_before_a_period_waits_for_it_even_beyond_the_lease_of_its_sess
     let session = service.open("early", 500);
     let (status, answer) = service.of(&session, "POST", "/v1/once?name=job&period=10s");
     assert!(status == 200 && SystemTime::now() >= start, "{status} {answer}");
-    assert_eq!(UNIX_EPOCH + Duration::from_millis(latest(&server, "job").run.period.from_ms()), start);
+    assert_eq!(UNIX_EPOCH + Duration::from_millis(latest_run(&server, "job").run.period.from_ms()), start);
 }
 
 #[test]
@@ -116,13 +116,13 @@ fn among_many_marks_the_page_lists_troubled_jobs_first_and_a_search_leads_to_a_j
         "{outcomes}.join('|') === 'Hung Overdue|Failed, status 3|Succeeded Overdue|Running|Not reported'"
     ));
     page.click("#rows .name");
-    page.shows("#job", "Hung");
-    page.value("location.hash = ''");
+    page.wait_for_text("#job", "Hung");
+    page.evaluate("location.hash = ''");
     page.wait("!document.getElementById('details').open");
     page.search("INVOICE");
-    page.shows("#elsewhere", "z/<b>invoices Failed, status 3");
+    page.wait_for_text("#elsewhere", "z/<b>invoices Failed, status 3");
     page.click("#elsewhere .name");
-    page.shows("#job", "Failed, status 3");
-    page.shows("#job", "0 * * * * UTC");
+    page.wait_for_text("#job", "Failed, status 3");
+    page.wait_for_text("#job", "0 * * * * UTC");
     assert_eq!(page.errors(), [""; 0]);
 }

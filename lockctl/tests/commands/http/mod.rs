@@ -29,7 +29,7 @@ mod transfer;
 mod unknown_outcomes;
 
 /// Whether a tool is installed. If not, reports that a test is skipped.
-fn has(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let exists = std::env::split_paths(&path).any(|directory| directory.join(program).is_file());
     if !exists {

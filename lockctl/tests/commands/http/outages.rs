@@ -8,7 +8,7 @@ use lock_client::blocking::block_on;
 use lock_client::{Mode, RunOutcome};
 
 use super::caller::Service;
-use crate::once::latest;
+use crate::once::latest_run;
 use crate::program::{output, until};
 use crate::server::Server;
 
@@ -96,5 +96,5 @@ fn c6_a_wait_and_a_success_report_survive_an_outage() {
         server.restart(0);
     });
     until("the lock is free", || service.get("/v1/locks?name=job")["locks"][0].is_null());
-    assert_eq!(latest(&server, "job").outcome, RunOutcome::Succeeded);
+    assert_eq!(latest_run(&server, "job").outcome, RunOutcome::Succeeded);
 }

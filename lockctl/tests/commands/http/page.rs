@@ -21,7 +21,7 @@ fn the_page_shows_a_failover_and_the_services_shutdown() {
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{HEALTH} === 'Healthy'"));
     let primary =
-        page.value("[...document.querySelectorAll('.card')].findIndex((it) => it.textContent.includes('Primary'))");
+        page.evaluate("[...document.querySelectorAll('.card')].findIndex((it) => it.textContent.includes('Primary'))");
     server.kill(usize::try_from(primary.as_u64().expect("a card")).expect("a small number"));
     page.wait("document.getElementById('events').textContent.includes('became primary')");
     page.wait(&format!("{HEALTH} === 'Some members are missing'"));
@@ -37,11 +37,11 @@ fn the_page_shows_an_unresponsive_cluster() {
     let service = Service::start(&server.endpoint);
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{HEALTH} === 'Healthy'"));
-    page.shows("#empty", "No locks are held");
+    page.wait_for_text("#empty", "No locks are held");
     test_cluster::signal(server.cluster.pid(1), Signal::STOP);
     page.wait(&format!("{HEALTH} === 'Not serving'"));
-    assert_eq!(page.value("document.getElementById('window').classList.contains('stale')"), true);
-    page.shows("#list-old", "Stale data");
+    assert_eq!(page.evaluate("document.getElementById('window').classList.contains('stale')"), true);
+    page.wait_for_text("#list-old", "Stale data");
     test_cluster::signal(server.cluster.pid(1), Signal::CONT);
     page.wait(&format!("{HEALTH} === 'Healthy' && document.getElementById('list-old').textContent === ''"));
 }
@@ -52,10 +52,10 @@ fn the_page_distinguishes_two_clusters_from_an_outage() {
     let service = Service::start(&format!("{},{}", first.endpoint, second.endpoint));
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{HEALTH} === 'Unsafe'"));
-    page.shows("#notices", "2 clusters are active");
+    page.wait_for_text("#notices", "2 clusters are active");
     page.wait("document.getElementById('list-old').textContent === ''");
     second.kill(0);
-    page.shows("#events", "The cluster is available");
+    page.wait_for_text("#events", "The cluster is available");
 }
 
 #[test]
@@ -72,21 +72,21 @@ fn names_and_values_are_rendered_as_text_and_a_forced_release_needs_the_token() 
     for (width, scheme) in [(1280, "light"), (1280, "dark"), (390, "light"), (390, "dark")] {
         page.emulate(width, scheme);
         page.wait(&format!("{ROWS}.length === 2"));
-        assert_eq!(page.value(&format!("{ROWS}[0].querySelector('.name').textContent")), "<b>&\"");
-        assert_eq!(page.value("document.querySelectorAll('#rows b, #rows i, #rows img').length"), 0);
+        assert_eq!(page.evaluate(&format!("{ROWS}[0].querySelector('.name').textContent")), "<b>&\"");
+        assert_eq!(page.evaluate("document.querySelectorAll('#rows b, #rows i, #rows img').length"), 0);
         page.wait(&format!("document.documentElement.scrollWidth <= {width}"));
         assert_eq!(page.errors(), [""; 0]);
     }
     page.search("<I>JO");
     page.wait(&format!("{ROWS}.length === 1"));
-    page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
+    page.evaluate(&format!("{ROWS}[0].querySelector('.name').click()"));
     page.wait(&format!("{DETAILS}.includes('Value: <img src=x>')"));
-    page.value("document.querySelector('.take').click()");
+    page.evaluate("document.querySelector('.take').click()");
     for (token, expected) in
         [("wrong", "That is not this service"), (&service.token, "This lock was taken from <i>job")]
     {
-        page.value(&format!("document.getElementById('force-token').value = '{token}'"));
-        page.value("document.querySelector('#force .danger').click()");
+        page.evaluate(&format!("document.getElementById('force-token').value = '{token}'"));
+        page.evaluate("document.querySelector('#force .danger').click()");
         page.wait(&format!("document.getElementById('details').textContent.includes('{expected}')"));
     }
     drop(guard);
@@ -101,10 +101,10 @@ fn a_forced_release_of_a_shared_lock_names_only_the_holder_that_loses_it() {
     let service = Service::start(&server.endpoint);
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     page.wait(&format!("{ROWS}.length === 1"));
-    page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
+    page.evaluate(&format!("{ROWS}[0].querySelector('.name').click()"));
     page.wait("document.querySelectorAll('.take').length === 2");
-    page.value("document.querySelector('.take').click()");
-    let text = page.value("document.getElementById('force-text').textContent");
+    page.evaluate("document.querySelector('.take').click()");
+    let text = page.evaluate("document.getElementById('force-text').textContent");
     let text = text.as_str().expect("a text");
     assert!(!text.contains(", ") && text.ends_with("The other holders are not affected."), "{text}");
     drop(guards);
@@ -143,18 +143,18 @@ fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks
         format!("[...{ROWS}].slice(0, 3).map((row) => row.querySelector('.name').textContent).sort().join()");
     page.wait(&format!("{first_names} === 'files/000000,zone/gpu,zone/schema'"));
     assert_eq!(
-        page.value("[...document.querySelectorAll('td')].every((it) => it.scrollWidth <= it.clientWidth)"),
+        page.evaluate("[...document.querySelectorAll('td')].every((it) => it.scrollWidth <= it.clientWidth)"),
         true
     );
-    page.value("document.querySelector('#count a').click()");
+    page.evaluate("document.querySelector('#count a').click()");
     page.wait(&format!("{ROWS}[0].textContent.includes('files/000048')"));
-    page.value("document.querySelector('#head a').click()");
+    page.evaluate("document.querySelector('#head a').click()");
     page.wait(&format!("{ROWS}[0].textContent.includes('files/000000')"));
     page.search("NIGHTLY");
     page.wait(&format!("{ROWS}.length === 1"));
-    page.value(&format!("{ROWS}[0].querySelector('.name').click()"));
+    page.evaluate(&format!("{ROWS}[0].querySelector('.name').click()"));
     page.wait(&format!("{DETAILS}.includes('Ultimately blocked by {long_name} on')"));
-    assert_eq!(page.value("location.hash.includes('semaphore=zone%2Fgpu')"), true);
+    assert_eq!(page.evaluate("location.hash.includes('semaphore=zone%2Fgpu')"), true);
 
     let _closes_the_cycle = service.wait_in_background(&last, permit);
     page.wait(&format!(
@@ -162,7 +162,7 @@ fn among_many_locks_the_page_leads_from_a_waiting_job_to_the_process_that_blocks
     ));
     page.wait("document.getElementById('deadlocks').textContent.includes('Possible deadlock')");
     for (place, text) in [("list=sessions&text=encoder", "2 min"), ("list=marks", "vacuum")] {
-        page.value(&format!("location.hash = '{place}'"));
+        page.evaluate(&format!("location.hash = '{place}'"));
         page.wait(&format!("!document.getElementById('details').open && {ROWS}.length === 1 && {ROWS}[0].textContent.includes('{text}')"));
     }
     until("all are counted", || service.get("/v1/search?text=files/")["total"] == count);
@@ -183,11 +183,11 @@ fn the_page_counts_waiting_permits_and_follows_the_wait_of_an_inner_run() {
     let _outer = Process(outer.spawn().expect("it starts"));
     until("the inner run waits", || service.waiters("locks", "b") == ["inner"]);
     let _waits = [permit, "/v1/locks?name=a"].map(|path| service.wait_in_background(&job, path));
-    page.shows("#figures", "Waiting3");
-    page.shows("#details .chain", "its nested command inner");
-    page.shows("#details-content .notice", "Ultimately blocked by admin");
-    page.shows("#details-content .notice", "OPS-7");
+    page.wait_for_text("#figures", "Waiting3");
+    page.wait_for_text("#details .chain", "its nested command inner");
+    page.wait_for_text("#details-content .notice", "Ultimately blocked by admin");
+    page.wait_for_text("#details-content .notice", "OPS-7");
     let _closes_the_cycle = service.wait_in_background(&admin, "/v1/locks?name=a");
-    page.shows("#deadlocks", "started by outer");
-    page.shows("#deadlocks", "held by admin OPS-7");
+    page.wait_for_text("#deadlocks", "started by outer");
+    page.wait_for_text("#deadlocks", "held by admin OPS-7");
 }

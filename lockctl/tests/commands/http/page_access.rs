@@ -9,7 +9,7 @@ use rcgen::{CertifiedKey, generate_simple_self_signed};
 
 use super::browser::Browser;
 use super::caller::{Process, Service};
-use super::has;
+use super::is_installed;
 use crate::program::until;
 use crate::server::Server;
 use crate::tls::{configured, start_with_rules};
@@ -20,18 +20,18 @@ const SIGN_IN_IS_OPEN: &str = "document.getElementById('sign-in').open";
 /// Takes the reservation `taken` away. Then kills the service, and tries the same with `kept`.
 fn take_away_until_the_service_dies(page: &Browser, service: Service, [taken, kept]: [&str; 2]) {
     let open_form = |name: &str| {
-        page.value(&format!("location.hash = 'lock={name}'"));
-        page.shows("#details-name", name);
+        page.evaluate(&format!("location.hash = 'lock={name}'"));
+        page.wait_for_text("#details-name", name);
         page.click(".take");
     };
     open_form(taken);
     page.submit_token("force", TOKEN);
-    page.shows("#force-result", "This lock was taken from alice");
+    page.wait_for_text("#force-result", "This lock was taken from alice");
     open_form(kept);
     drop(service);
     page.submit_token("force", TOKEN);
-    page.shows("#force-result", "The outcome is unknown: the service did not confirm");
-    page.shows("#health", "Disconnected");
+    page.wait_for_text("#force-result", "The outcome is unknown: the service did not confirm");
+    page.wait_for_text("#health", "Disconnected");
 }
 
 #[test]
@@ -58,17 +58,17 @@ fn with_https_and_rules_for_one_prefix_the_page_checks_the_token_and_forces_a_re
     page.wait(SIGN_IN_IS_OPEN);
     for wrong in ["wrong", "пароль"] {
         page.submit_token("sign-in", wrong);
-        page.shows("#sign-in-problem", "That is not this service");
+        page.wait_for_text("#sign-in-problem", "That is not this service");
     }
     // Responses to requests without the token now arrive after the sign-in.
     page.add_latency(1000);
     page.submit_token("sign-in", TOKEN);
-    page.shows("#rows", "team/b");
+    page.wait_for_text("#rows", "team/b");
     page.add_latency(0);
-    page.shows("#scope", "“team/”");
-    assert_eq!(page.value(SIGN_IN_IS_OPEN), false);
+    page.wait_for_text("#scope", "“team/”");
+    assert_eq!(page.evaluate(SIGN_IN_IS_OPEN), false);
     assert!(!page.text("#rows").contains("secret/c"));
-    page.value("location.hash = 'lock=secret/c'");
+    page.evaluate("location.hash = 'lock=secret/c'");
     page.wait("document.querySelector('#details-content > .problem') !== null");
     take_away_until_the_service_dies(&page, service, ["team/a", "team/b"]);
 }
@@ -108,7 +108,7 @@ fn the_page_works_behind_a_proxy_and_treats_a_proxy_error_page_as_an_unknown_out
     let token = dir.path().join("token").display().to_string();
     fs::write(&token, TOKEN).expect("written");
     let Some(page) = Browser::open("about:blank", 1280, "light") else { return };
-    for program in ["nginx", "haproxy"].into_iter().filter(|program| has(program)) {
+    for program in ["nginx", "haproxy"].into_iter().filter(|program| is_installed(program)) {
         for name in [program, "kept"] {
             server.text(&["reserve", name, "--as", "alice", "--for", "1h"]);
         }
@@ -118,7 +118,7 @@ fn the_page_works_behind_a_proxy_and_treats_a_proxy_error_page_as_an_unknown_out
         page.navigate(&format!("http://{address}"));
         page.wait(SIGN_IN_IS_OPEN);
         page.submit_token("sign-in", TOKEN);
-        page.shows("#rows", "kept");
+        page.wait_for_text("#rows", "kept");
         take_away_until_the_service_dies(&page, service, [program, "kept"]);
     }
 }

@@ -7,7 +7,7 @@ use crate::server::Server;
 /// Focuses an element and presses Enter, as a keyboard user would.
 fn activate(page: &Browser, selector: &str) {
     page.wait(&format!("document.querySelector('{selector}') !== null"));
-    page.value(&format!("document.querySelector('{selector}').focus()"));
+    page.evaluate(&format!("document.querySelector('{selector}').focus()"));
     page.press(ENTER);
 }
 
@@ -27,11 +27,11 @@ fn a_lock_force_released_from_a_silent_holder_is_shown_as_such_even_without_wait
     service.force("a", token);
 
     let Some(page) = Browser::open(&other_service.url, 1280, "light") else { return };
-    page.shows("#rows .short", "Taken by force");
-    page.shows("#rows .pill", "taken by force, available within");
+    page.wait_for_text("#rows .short", "Taken by force");
+    page.wait_for_text("#rows .pill", "taken by force, available within");
     assert_eq!(page.text("#rows tr:last-child .short"), "Held");
     page.click("#rows .name");
-    page.shows(".holder", "taken by force, available within");
+    page.wait_for_text(".holder", "taken by force, available within");
     assert_eq!(page.errors(), [""; 0]);
 }
 
@@ -44,11 +44,11 @@ fn the_forecast_after_a_forced_release_ends_with_the_old_grant() {
     let Some(page) = Browser::open(&format!("{}/#lock=a", service.url), 1280, "light") else { return };
     page.click(".take");
     page.submit_token("force", &service.token);
-    page.shows("#force-result", "It will become available");
+    page.wait_for_text("#force-result", "It will become available");
 
     service.of(&old, "DELETE", "/v1/session");
     service.acquire(&new, "a");
-    page.shows(".holder", "new on");
+    page.wait_for_text(".holder", "new on");
     let result = page.text("#force-result");
     assert!(result.starts_with("This lock was taken from old") && !result.contains("available"), "{result}");
 }
@@ -62,9 +62,9 @@ fn a_long_name_in_the_activity_does_not_widen_a_narrow_page() {
     let Some(page) = Browser::open(&format!("{}/#lock={name}", service.url), 390, "light") else { return };
     page.click(".take");
     page.submit_token("force", &service.token);
-    page.shows("#events", &name);
-    assert_eq!(page.value("document.documentElement.scrollWidth"), 390);
-    page.shows(".holder", "taken by force");
+    page.wait_for_text("#events", &name);
+    assert_eq!(page.evaluate("document.documentElement.scrollWidth"), 390);
+    page.wait_for_text(".holder", "taken by force");
     page.wait("document.getElementById('details').scrollWidth <= document.getElementById('details').clientWidth");
 }
 
@@ -80,9 +80,9 @@ fn the_focus_moves_to_a_related_element_when_the_form_closes() {
     has_focus(&page, ".take");
 
     page.press(ENTER);
-    page.value(&format!("document.getElementById('force-token').value = '{}'", service.token));
+    page.evaluate(&format!("document.getElementById('force-token').value = '{}'", service.token));
     page.press(ENTER);
-    page.shows("#force-result", "was taken");
+    page.wait_for_text("#force-result", "was taken");
     has_focus(&page, "#force-result");
 }
 
@@ -94,14 +94,14 @@ fn escape_returns_the_focus_to_a_row_that_has_moved_or_else_to_the_list() {
     service.acquire(&second, "b");
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
     activate(&page, "#rows .name");
-    page.shows(".holder", "second");
+    page.wait_for_text(".holder", "second");
     service.acquire(&first, "a");
-    page.shows("#rows .name", "a");
+    page.wait_for_text("#rows .name", "a");
     page.press(ESCAPE);
     has_focus(&page, "#rows tr:nth-child(2) .name");
 
     page.press(ENTER);
-    page.shows(".holder", "second");
+    page.wait_for_text(".holder", "second");
     page.wait("document.getElementById('details').open");
     service.of(&second, "DELETE", "/v1/session");
     page.wait("document.querySelectorAll('#rows tr').length === 1");
@@ -109,8 +109,8 @@ fn escape_returns_the_focus_to_a_row_that_has_moved_or_else_to_the_list() {
     has_focus(&page, "#lists");
 
     // The same applies to a row that disappears while it has the focus.
-    page.value("document.querySelector('#rows .name').focus()");
+    page.evaluate("document.querySelector('#rows .name').focus()");
     service.of(&first, "DELETE", "/v1/session");
-    page.shows("#empty:not([hidden])", "No locks are held");
+    page.wait_for_text("#empty:not([hidden])", "No locks are held");
     has_focus(&page, "#lists");
 }

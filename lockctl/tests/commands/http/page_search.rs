@@ -11,7 +11,7 @@ const NAMES: &str = "[...document.querySelectorAll('#rows td:first-child .name')
 /// Searches for `text`, and waits until the row with this name is the only one in the list.
 fn assert_search_finds(page: &Browser, text: &str, name: &str) {
     page.search("no such row");
-    page.shows("#empty:not([hidden])", "no such row");
+    page.wait_for_text("#empty:not([hidden])", "no such row");
     page.search(text);
     page.wait(&format!("{NAMES} === '{name}'"));
 }
@@ -44,14 +44,14 @@ fn each_run_shows_concurrent_waits_without_attributing_them_to_the_job() {
     until("the unrelated wait is the longest", || longest()["client"] == "stranger");
 
     let Some(page) = Browser::open(&format!("{}/#lock=nightly", service.url), 1280, "light") else { return };
-    page.shows("#run-waits .others", "stranger");
-    page.shows("#run-waits .others", "does not record whether these belong to this job");
+    page.wait_for_text("#run-waits .others", "stranger");
+    page.wait_for_text("#run-waits .others", "does not record whether these belong to this job");
     page.click(".stretch.run.succeeded");
-    page.shows("#run-waits .others", "for db/schema behind pg-dump");
+    page.wait_for_text("#run-waits .others", "for db/schema behind pg-dump");
     assert!(!page.text("#run-waits").contains("stranger"));
-    assert_eq!(page.value("document.querySelectorAll('#run-waits .own').length"), 0);
-    page.value("location.hash = 'list=waits&text=pg-dump'");
-    page.shows("#rows", "migrate");
+    assert_eq!(page.evaluate("document.querySelectorAll('#run-waits .own').length"), 0);
+    page.evaluate("location.hash = 'list=waits&text=pg-dump'");
+    page.wait_for_text("#rows", "migrate");
     assert_eq!(page.errors(), [""; 0]);
 }
 
@@ -71,36 +71,36 @@ fn a_search_finds_inner_waits_borrowed_reservations_copied_text_and_every_holder
     let mut outer = lockctl(&server.endpoint, &[&["run", "--name", "report", "nightly", "--"][..], &inner].concat());
     let outer = Process(outer.spawn().expect("it starts"));
     assert_search_finds(&page, &format!("report pid {}", outer.0.id()), "nightly");
-    page.shows("#rows", "waiting for db/schema");
+    page.wait_for_text("#rows", "waiting for db/schema");
     assert_search_finds(&page, &page.text("#rows .who"), "nightly");
     page.click("#rows .name");
-    page.shows("#details .chain", "its nested command migrate");
-    page.shows("#details-content .notice", "Ultimately blocked by pg-dump");
-    page.value("location.hash = ''");
+    page.wait_for_text("#details .chain", "its nested command migrate");
+    page.wait_for_text("#details-content .notice", "Ultimately blocked by pg-dump");
+    page.evaluate("location.hash = ''");
 
-    assert_eq!(page.value("document.getElementById('search').maxLength"), -1);
+    assert_eq!(page.evaluate("document.getElementById('search').maxLength"), -1);
     assert_search_finds(&page, &long_name, &long_name);
 
     call(&service, "POST", "name=staging&holder=alice&for=60h&note=release-test", 200);
     let _borrowed = borrow(&server, "staging", "alice");
     assert_search_finds(&page, "alice", "staging");
-    page.shows("#rows", "borrowed from alice: release-test 2 days 11 h left");
+    page.wait_for_text("#rows", "borrowed from alice: release-test 2 days 11 h left");
 
     for id in 0..53 {
         assert_eq!(service.of(&worker, "POST", &format!("/v1/semaphores?name=pool&limit=60&wait=20s&id={id}")).0, 200);
     }
-    page.value("location.hash = 'semaphore=pool'");
+    page.evaluate("location.hash = 'semaphore=pool'");
     page.click("#details-content .all");
     page.wait("document.querySelectorAll('.take').length === 53");
     assert_eq!(page.errors(), [""; 0]);
 }
 
 fn focus_stays_on_a_link_whose_row_moves(page: &Browser, service: &Service, session: &str) {
-    page.shows("#rows", "db/schema");
-    page.value("document.querySelector('#rows .name').focus()");
+    page.wait_for_text("#rows", "db/schema");
+    page.evaluate("document.querySelector('#rows .name').focus()");
     service.acquire(session, "a-new-row");
-    page.shows("#rows .name", "a-new-row");
-    assert_eq!(page.value("document.activeElement.textContent"), "db/schema");
+    page.wait_for_text("#rows .name", "a-new-row");
+    assert_eq!(page.evaluate("document.activeElement.textContent"), "db/schema");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn an_exact_name_comes_first_in_every_list() {
     let Some(page) = Browser::open("about:blank", 1280, "light") else { return };
     for (list, column) in [("locks", "State"), ("jobs", "Schedule"), ("waits", "Waited"), ("sessions", "Lease")] {
         page.navigate(&format!("{}/#list={list}&text=Report", service.url));
-        page.shows("#head", column);
+        page.wait_for_text("#head", column);
         page.wait("document.querySelectorAll('#rows tr').length === 2");
         assert_eq!(page.text("#rows :is(.name, .client)"), "report", "{list}");
     }
@@ -135,7 +135,7 @@ fn a_reservation_reads_as_a_noun_within_a_sentence() {
     until("the wait is long", || service.get("/v1/history?order=longest_waits")["records"][0].is_object());
 
     let Some(page) = Browser::open(&format!("{}/#lock=staging", service.url), 1280, "light") else { return };
-    page.shows("#details-content .notice", "Ultimately blocked by a reservation for Ann");
-    page.shows("#details .chain", "by a reservation for Ann");
-    page.shows("#history .notice", "behind a reservation for Ann");
+    page.wait_for_text("#details-content .notice", "Ultimately blocked by a reservation for Ann");
+    page.wait_for_text("#details .chain", "by a reservation for Ann");
+    page.wait_for_text("#history .notice", "behind a reservation for Ann");
 }

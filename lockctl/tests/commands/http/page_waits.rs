@@ -34,15 +34,15 @@ fn a_run_that_started_late_shows_its_own_wait_rather_than_that_of_a_standby() {
     until_recorded(&service, "nightly", "report", "hold");
 
     let Some(page) = Browser::open(&format!("{}/#lock=nightly", service.url), 390, "light") else { return };
-    page.shows("#run-waits .own li", "for nightly behind admin");
-    page.shows("#run-waits .own li", "before the run could start");
+    page.wait_for_text("#run-waits .own li", "for nightly behind admin");
+    page.wait_for_text("#run-waits .own li", "before the run could start");
     assert!(page.text("#run-waits .own li").starts_with("report"));
     assert!(!page.text("#run-waits").contains("No waits"));
-    page.shows("#history .notice.plain", "Longest wait by any client: standby");
+    page.wait_for_text("#history .notice.plain", "Longest wait by any client: standby");
 
     let summary = "document.querySelector('#run-waits .own')?.getBoundingClientRect()";
     let is_in_view = format!("{summary}.top > 0 && {summary}.bottom < innerHeight");
-    assert_eq!(page.value(&is_in_view), false, "opening the details must not scroll");
+    assert_eq!(page.evaluate(&is_in_view), false, "opening the details must not scroll");
     page.click(".stretch.run");
     page.wait(&is_in_view);
     assert_eq!(page.errors(), [""; 0]);
@@ -72,20 +72,20 @@ fn a_search_finds_a_wait_behind_thousands_of_holds_and_then_reads_only_what_is_n
     assert_eq!(service.ask("GET", "/v1/history?skip_to_wait", &[], "").0, 400);
 
     let Some(page) = Browser::open(&format!("{}/#list=waits", service.url), 1280, "light") else { return };
-    page.shows("#rows", "patient");
+    page.wait_for_text("#rows", "patient");
     page.add_latency(1000);
     page.search("brief");
     page.wait("document.querySelectorAll('#rows tr').length === 0");
     assert_eq!(page.text("#empty"), "Loading");
     page.add_latency(0);
-    page.shows("#rows", "brief-1");
+    page.wait_for_text("#rows", "brief-1");
 
-    page.value("window.paths = []");
-    page.value("void (fetch = ((real) => (path, options) => (paths.push(path), real(path, options)))(fetch))");
+    page.evaluate("window.paths = []");
+    page.evaluate("void (fetch = ((real) => (path, options) => (paths.push(path), real(path, options)))(fetch))");
     let _new_wait = service.wait_in_background(&second, "/v1/locks?name=db");
-    page.shows("#rows", "brief-2");
-    page.shows("#rows", "brief-1");
-    let rereads = page.value("paths.filter((it) => it.includes('since=24h') && it.includes('order=number'))");
+    page.wait_for_text("#rows", "brief-2");
+    page.wait_for_text("#rows", "brief-1");
+    let rereads = page.evaluate("paths.filter((it) => it.includes('since=24h') && it.includes('order=number'))");
     assert_eq!(rereads, Value::Array(Vec::new()));
     assert_eq!(page.errors(), [""; 0]);
 }
@@ -106,8 +106,8 @@ fn a_wait_with_more_blockers_than_the_history_records_says_so() {
     }
 
     let Some(page) = Browser::open(&format!("{}/#list=waits", service.url), 1280, "light") else { return };
-    page.shows("#rows", "and possibly others");
+    page.wait_for_text("#rows", "and possibly others");
     assert_eq!(page.text("#rows").matches("and possibly others").count(), 1);
-    page.value("location.hash = 'lock=many'");
-    page.shows("#history .notice", "and possibly others");
+    page.evaluate("location.hash = 'lock=many'");
+    page.wait_for_text("#history .notice", "and possibly others");
 }

@@ -270,23 +270,23 @@ fn the_page_shows_a_reservation_as_text_and_says_what_a_forced_release_does() {
     page.click("#rows .name");
     for part in ["#rows", ".reservation", "#details .chain"] {
         for text in ["<i>al", "<b>test", "2 days 11 h left"] {
-            page.shows(part, text);
+            page.wait_for_text(part, text);
         }
     }
-    page.shows("#history", "reserved by <i>al: <b>test");
+    page.wait_for_text("#history", "reserved by <i>al: <b>test");
     let borrowed = borrow(&server, "a", "<i>al");
-    page.shows(".reservation", "borrowed");
-    page.shows(".holder", &format!("token {}", borrowed.0.token().0));
+    page.wait_for_text(".reservation", "borrowed");
+    page.wait_for_text(".holder", &format!("token {}", borrowed.0.token().0));
     page.click(".take");
-    page.shows("#force-text", "The lock returns to <i>al");
+    page.wait_for_text("#force-text", "The lock returns to <i>al");
     drop(borrowed);
-    page.shows(".holder", "reserved by");
+    page.wait_for_text(".holder", "reserved by");
     page.click(".take");
-    page.shows("#force-text", "The holder is not notified");
-    page.value(&format!("document.getElementById('force-token').value = '{}'", service.token));
+    page.wait_for_text("#force-text", "The holder is not notified");
+    page.evaluate(&format!("document.getElementById('force-token').value = '{}'", service.token));
     page.click("#force .danger");
-    page.shows("#force-result", "once no HTTP client can still be relying on it");
-    page.shows(".reservation", "taken by force");
+    page.wait_for_text("#force-result", "once no HTTP client can still be relying on it");
+    page.wait_for_text(".reservation", "taken by force");
     call(&service, "PUT", &format!("id={}&for=1h", first["id"]), 410);
     assert_eq!(page.errors(), [""; 0]);
 }

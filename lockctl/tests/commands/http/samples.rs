@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::json;
 
 use super::caller::Service;
-use super::has;
+use super::is_installed;
 use super::reservations::{call, connected};
 use crate::server::Server;
 
@@ -47,7 +47,7 @@ fn withdraws_only_under_the_lock(language: &str, sample: &str, [setup, price, ov
 
 #[test]
 fn the_three_calls_of_curl_take_extend_and_free() {
-    if has("curl") && has("jq") {
+    if is_installed("curl") && is_installed("jq") {
         let server = Server::start();
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let service = connected(&server);
@@ -58,7 +58,7 @@ fn the_three_calls_of_curl_take_extend_and_free() {
 
 #[test]
 fn the_sample_in_php_withdraws_only_under_the_lock() {
-    if has("php") {
+    if is_installed("php") {
         let setup = "<?php (new PDO('sqlite:bank'))->exec('CREATE TABLE accounts (id INT, balance INT, token BIGINT);
             INSERT INTO accounts VALUES (7, 100, 0)');";
         let overtake = "$db->exec('UPDATE accounts SET token = token + 1')";
@@ -69,7 +69,7 @@ fn the_sample_in_php_withdraws_only_under_the_lock() {
 
 #[test]
 fn the_sample_in_ruby_withdraws_only_under_the_lock() {
-    if has("ruby") {
+    if is_installed("ruby") {
         let balance = "require 'pstore'; PStore.new('account-7.pstore').transaction { |account| p account[:balance] }";
         let example = include_str!("../../../http/examples/withdraw.rb");
         withdraws_only_under_the_lock("ruby", example, ["", "price = 10", "fenced(held['token'] + 1) {}", balance]);

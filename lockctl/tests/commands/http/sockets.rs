@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use rcgen::{CertificateParams, CertifiedKey, date_time_ymd, generate_simple_self_signed};
 
 use super::caller::{Process, Service, agent, ask as request};
-use super::has;
+use super::is_installed;
 use crate::program::{Lines, NO_SERVER, lockctl, output, until};
 
 /// Starts a service and returns its address.
@@ -28,7 +28,7 @@ fn ask(arguments: &[&str]) -> String {
 
 #[test]
 fn only_the_same_user_can_use_a_local_socket() {
-    if !has("curl") {
+    if !is_installed("curl") {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory with a short name");
@@ -44,7 +44,7 @@ fn only_the_same_user_can_use_a_local_socket() {
 
 #[test]
 fn with_a_certificate_the_service_speaks_https_and_refuses_an_expired_one() {
-    if !has("curl") {
+    if !is_installed("curl") {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");

@@ -49,18 +49,18 @@ fn the_page_shows_everything_a_team_may_list_and_follows_permission_changes() {
     }
 
     if let Some(page) = Browser::open(&service.url, 1280, "light") {
-        page.shows("#scope", "“public/” or “team/”");
+        page.wait_for_text("#scope", "“public/” or “team/”");
         let _waits =
             [service.wait_in_background(&one, permit), service.wait_in_background(&other, "/v1/locks?name=team/a")];
-        page.shows("#deadlocks", "Possible deadlock");
+        page.wait_for_text("#deadlocks", "Possible deadlock");
         for (place, part, text) in [
             ("lock=team/a", "#details .chain", "public/s"),
             ("list=jobs", "#rows", "once per"),
             ("list=waits", "#rows", "team/a"),
             ("list=sessions", "#rows", "lockctl serve"),
         ] {
-            page.value(&format!("location.hash = '{place}'"));
-            page.shows(part, text);
+            page.evaluate(&format!("location.hash = '{place}'"));
+            page.wait_for_text(part, text);
         }
         assert_eq!(page.errors(), [""; 0]);
     }

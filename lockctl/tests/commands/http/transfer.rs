@@ -94,8 +94,8 @@ fn the_page_shows_the_sender_and_the_deadline_of_a_parked_lock() {
     service.acquire(&web, "a");
     assert_eq!(service.of(&web, "POST", TRANSFER).0, 200);
     let Some(page) = Browser::open(&format!("{}/#lock=a", service.url), 1280, "light") else { return };
-    page.shows("#rows", "parked for 10m by <i>web");
-    page.shows("#details", "Parked by <i>web");
-    page.shows("#details", "unless a client claims its transfer ticket");
+    page.wait_for_text("#rows", "parked for 10m by <i>web");
+    page.wait_for_text("#details", "Parked by <i>web");
+    page.wait_for_text("#details", "unless a client claims its transfer ticket");
     assert_eq!(page.errors(), [""; 0]);
 }

@@ -20,8 +20,8 @@ fn without_a_majority_changes_have_an_unknown_outcome_and_the_page_keeps_its_las
     let _waits = [(&left, "b"), (&right, "a")]
         .map(|(session, name)| service.wait_in_background(session, &format!("/v1/locks?name={name}")));
     if let Some(page) = &page {
-        page.shows("#deadlocks", "Possible deadlock");
-        page.shows("#rows", "Reserved");
+        page.wait_for_text("#deadlocks", "Possible deadlock");
+        page.wait_for_text("#rows", "Reserved");
         page.click(".take");
     }
 
@@ -57,20 +57,20 @@ fn without_a_majority_changes_have_an_unknown_outcome_and_the_page_keeps_its_las
     });
 
     let Some(page) = page else { return };
-    page.shows("#force-result", "The outcome is unknown");
-    page.shows("#events", "Outcome unknown");
-    assert_eq!(page.value("document.getElementById('force').hidden"), true, "it must not offer to keep the lock");
-    page.shows("#details-old", "Stale data");
-    page.value("location.hash = ''");
+    page.wait_for_text("#force-result", "The outcome is unknown");
+    page.wait_for_text("#events", "Outcome unknown");
+    assert_eq!(page.evaluate("document.getElementById('force').hidden"), true, "it must not offer to keep the lock");
+    page.wait_for_text("#details-old", "Stale data");
+    page.evaluate("location.hash = ''");
     until("the service knows that its copy is old", || service.get("/v1/search")["stale"] == true);
     page.reload();
-    page.shows("#list-old", "Stale data: last updated");
+    page.wait_for_text("#list-old", "Stale data: last updated");
     let updated = &service.get("/v1/search")["updated_ms"];
-    let time = page.value(&format!("new Date({updated}).toLocaleTimeString('en-GB')"));
-    page.shows("#list-old", time.as_str().expect("a time"));
-    page.shows("#rows", "Reserved");
-    page.shows("#deadlocks", "Possible deadlock");
-    page.shows("#deadlocks", "Showing the last result");
+    let time = page.evaluate(&format!("new Date({updated}).toLocaleTimeString('en-GB')"));
+    page.wait_for_text("#list-old", time.as_str().expect("a time"));
+    page.wait_for_text("#rows", "Reserved");
+    page.wait_for_text("#deadlocks", "Possible deadlock");
+    page.wait_for_text("#deadlocks", "Showing the last result");
 }
 
 #[test]
@@ -81,23 +81,23 @@ fn the_form_notices_a_new_holder_forgets_the_token_and_sends_one_request_for_a_d
     service.acquire(&old, "a");
     let Some(page) = Browser::open(&format!("{}/#lock=a", service.url), 1280, "light") else { return };
     page.click(".take");
-    page.value("document.getElementById('force-token').value = 'secret'");
+    page.evaluate("document.getElementById('force-token').value = 'secret'");
     page.click("#force-cancel");
-    assert_eq!(page.value("document.getElementById('force-token').value"), "");
+    assert_eq!(page.evaluate("document.getElementById('force-token').value"), "");
 
     page.click(".take");
     service.of(&old, "DELETE", "/v1/session");
     service.acquire(&new, "a");
-    page.shows("#force-text", "The holder has changed");
-    assert_eq!(page.value("document.getElementById('force-confirm').hidden"), true);
+    page.wait_for_text("#force-text", "The holder has changed");
+    assert_eq!(page.evaluate("document.getElementById('force-confirm').hidden"), true);
 
-    page.shows(".holder", "new on");
+    page.wait_for_text(".holder", "new on");
     page.click(".take");
-    page.value("window.posts = 0");
-    page.value("void (fetch = ((real) => (path, it) => (posts += it.method === 'POST', real(path, it)))(fetch))");
-    page.value(&format!("document.getElementById('force-token').value = '{}'", service.token));
-    page.value("[1, 2].forEach(() => document.getElementById('force-confirm').click())");
-    page.shows("#force-result", "This lock was taken from new");
-    assert_eq!(page.value("window.posts"), 1);
+    page.evaluate("window.posts = 0");
+    page.evaluate("void (fetch = ((real) => (path, it) => (posts += it.method === 'POST', real(path, it)))(fetch))");
+    page.evaluate(&format!("document.getElementById('force-token').value = '{}'", service.token));
+    page.evaluate("[1, 2].forEach(() => document.getElementById('force-confirm').click())");
+    page.wait_for_text("#force-result", "This lock was taken from new");
+    assert_eq!(page.evaluate("window.posts"), 1);
     assert_eq!(page.text("#events").matches("was taken").count(), 1);
 }

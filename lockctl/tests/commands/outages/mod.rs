@@ -19,8 +19,8 @@ use test_cluster::signal;
 
 use crate::http::caller::Process;
 use crate::nesting::words;
-use crate::once::latest;
-use crate::program::{Lines, NO_SERVER, exit_of, in_parallel, lockctl, output, runs, until};
+use crate::once::latest_run;
+use crate::program::{Lines, NO_SERVER, exit_of, in_parallel, is_running, lockctl, output, until};
 use crate::server::Server;
 
 /// Appends its token to a file until the file `end` exists. It survives the signals sent to an orphaned process group.
@@ -58,14 +58,14 @@ impl Run {
     }
 
     /// Waits until the work has started, and returns its process id.
-    fn started(&self) -> i32 {
+    fn wait_until_started(&self) -> i32 {
         let pid = self.stdout.next().unwrap_or_else(|| panic!("no start: {:?}", self.stderr.next()));
         until("it works", || !self.work().is_empty());
         pid.parse().expect("a process id")
     }
 
     /// Waits for a line that contains this text on standard error.
-    fn says(&self, text: &str) {
+    fn wait_for_stderr(&self, text: &str) {
         let mut said = Vec::new();
         while !said.last().is_some_and(|line: &String| line.contains(text)) {
             said.push(self.stderr.next().unwrap_or_else(|| panic!("no line has {text:?}: {said:?}")));
@@ -129,11 +129,11 @@ fn c6_a_call_that_begins_in_an_outage_waits_as_long_as_its_user_allows() {
         assert_eq!(run.exit(), Some(69));
     }
     for run in &patient {
-        run.says(&format!("{NO_ANSWER}: {}", server.endpoint));
+        run.wait_for_stderr(&format!("{NO_ANSWER}: {}", server.endpoint));
     }
     server.restart(0);
     for run in &mut patient {
-        run.started();
+        run.wait_until_started();
         run.end_work();
         assert_eq!(run.exit(), Some(0));
     }
@@ -177,7 +177,7 @@ fn a_success_in_an_outage_is_reported_and_its_lock_released_when_the_cluster_is_
     let acquire = format!("--pid {} acquired", std::process::id());
     server.text(&words(&format!("acquire --lease 5m {acquire}")));
     for run in all.iter().chain([&interrupted]) {
-        _ = run.started();
+        _ = run.wait_until_started();
     }
     server.kill(0);
     for run in all.iter().chain([&interrupted]) {
@@ -185,16 +185,16 @@ fn a_success_in_an_outage_is_reported_and_its_lock_released_when_the_cluster_is_
     }
     server.text(&words(&format!("release {acquire}")));
     for run in all.iter().chain([&interrupted]) {
-        run.says(NO_ANSWER);
+        run.wait_for_stderr(NO_ANSWER);
     }
     interrupted.signal(Signal::TERM);
-    interrupted.says("the job may run again");
+    interrupted.wait_for_stderr("the job may run again");
     // It takes another 2.5 s, so the outage outlasts the timeout of each single request.
     assert_eq!(interrupted.exit(), Some(69));
     sleep(Duration::from_millis(500));
     server.restart(0);
     assert_eq!(all.each_mut().map(Run::exit), [Some(0); 5]);
-    assert_eq!(["job", "short"].map(|name| latest(&server, name).outcome), [RunOutcome::Succeeded; 2]);
+    assert_eq!(["job", "short"].map(|name| latest_run(&server, name).outcome), [RunOutcome::Succeeded; 2]);
     assert_eq!(["job", "long", "plain", "parked"].map(|name| is_free(&server, name)), [true, true, true, false]);
     server.text(&["run", "--claim", &all[3].file("ticket").display().to_string(), "parked", "--", "true"]);
     until("the background process releases its lock", || is_free(&server, "acquired"));
@@ -209,21 +209,21 @@ fn one_sigterm_ends_each_wait_for_the_cluster() {
     server.text(&words(&format!("acquire --lease 5m --pid {} acquired", std::process::id())));
     let holder = server.json(&["inspect", "acquired"])["holders"][0]["pid"].as_u64().expect("a holder");
     for run in &all {
-        _ = run.started();
+        _ = run.wait_until_started();
     }
-    let work = in_transfer.started();
+    let work = in_transfer.wait_until_started();
     signal(server.cluster.pid(1), Signal::STOP);
     let mut waiting = Run::spawn(&server, "--outage-grace 1h waiting --");
     in_transfer.end_work();
-    until("the command has ended", || !runs(work));
-    waiting.says(NO_ANSWER);
+    until("the command has ended", || !is_running(work));
+    waiting.wait_for_stderr(NO_ANSWER);
     for run in all.iter().chain([&in_transfer, &waiting]) {
         run.signal(Signal::TERM);
     }
     signal(holder.try_into().expect("a process id"), Signal::TERM);
     assert_eq!((all.each_mut().map(Run::exit), waiting.exit()), ([Some(9); 3], Some(143)));
     assert!(in_transfer.exit() == Some(69) && in_transfer.file("ticket").exists());
-    until("the background process has ended", || !runs(holder.try_into().expect("a process id")));
+    until("the background process has ended", || !is_running(holder.try_into().expect("a process id")));
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_job_whose_session_opens_late_starts_under_a_fresh_lease() {
     // The lease counts from the first attempt, so SIGTERM would be due immediately.
     sleep(Duration::from_millis(3800));
     resume(&server);
-    run.started();
+    run.wait_until_started();
     run.end_work();
     assert_eq!(run.exit(), Some(0));
 }
@@ -253,7 +253,7 @@ fn a_grant_that_arrives_before_the_renewal_starts_no_command() {
     run.signal(Signal::CONT);
     sleep(Duration::from_millis(300));
     resume(&server);
-    run.started();
+    run.wait_until_started();
     run.end_work();
     assert_eq!(run.exit(), Some(0));
 }
@@ -278,7 +278,7 @@ fn l9_a_wall_clock_jump_does_not_affect_the_command() {
         assert!(built.expect("Rust needs cc, too").success());
         command.env("LD_PRELOAD", dir.path().join("clock.so"));
     });
-    run.started();
+    run.wait_until_started();
     fs::write(run.file("step"), "").expect("written");
     // `lockctl` checks the clocks at least once a second.
     sleep(Duration::from_millis(1500));
@@ -290,7 +290,7 @@ fn l9_a_wall_clock_jump_does_not_affect_the_command() {
 fn a_job_that_exceeds_its_maximum_hold_time_early_in_an_outage_skips_the_grace_period() {
     let server = serving();
     let mut run = Run::spawn(&server, &format!("--lease 6s --outage-grace 1h --max-hold 2s {JOB} --"));
-    run.started();
+    run.wait_until_started();
     signal(server.cluster.pid(1), Signal::STOP);
     assert_eq!(run.exit(), Some(76));
 }
@@ -299,10 +299,10 @@ fn a_job_that_exceeds_its_maximum_hold_time_early_in_an_outage_skips_the_grace_p
 fn an_outage_that_terminates_a_command_is_reported_with_remedies() {
     let server = serving();
     let mut both = ["--lease 3s a --", "--lease 3s --outage-grace 1s b --"].map(|line| Run::spawn(&server, line));
-    let work = both.each_ref().map(Run::started);
+    let work = both.each_ref().map(Run::wait_until_started);
     signal(server.cluster.pid(1), Signal::STOP);
     for run in &both {
-        run.says("raise --outage-grace or --lease");
+        run.wait_for_stderr("raise --outage-grace or --lease");
     }
-    assert_eq!((both.each_mut().map(Run::exit), work.map(runs)), ([Some(76); 2], [false; 2]));
+    assert_eq!((both.each_mut().map(Run::exit), work.map(is_running)), ([Some(76); 2], [false; 2]));
 }

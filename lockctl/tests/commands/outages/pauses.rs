@@ -11,8 +11,8 @@ use test_cluster::signal;
 
 use super::{JOB, PAUSING, Run, is_free, resume, serving};
 use crate::nesting::words;
-use crate::once::latest;
-use crate::program::{in_parallel, runs, until};
+use crate::once::latest_run;
+use crate::program::{in_parallel, is_running, until};
 use crate::server::Server;
 
 /// Runs the work in its own process group.
@@ -24,7 +24,7 @@ impl Run {
     /// Pauses the only member, waits until the work is paused, and returns what the work has written.
     pub(super) fn pause(&self, server: &Server, work: i32) -> String {
         signal(server.cluster.pid(1), Signal::STOP);
-        self.says(PAUSED);
+        self.wait_for_stderr(PAUSED);
         until("the work is stopped", || is_stopped(work));
         self.work()
     }
@@ -62,12 +62,12 @@ fn c14_commands_survive_the_loss_of_the_majority_with_their_tokens() {
     drop(server.connect());
     let lines = [format!("{JOB} --"), format!("--all a b -- {IN_OTHER_GROUP}"), "--limit 2 a --".to_owned()];
     let mut all = lines.map(|line| Run::spawn(&server, &format!("--lease 5s --outage-grace 1m {line}")));
-    let work = all.each_ref().map(Run::started);
+    let work = all.each_ref().map(Run::wait_until_started);
     for member in 0..2 {
         server.kill(member);
     }
     for run in &all {
-        run.says(PAUSED);
+        run.wait_for_stderr(PAUSED);
     }
     until("all are stopped", || work.into_iter().all(is_stopped));
     let before = all.each_ref().map(Run::work);
@@ -78,7 +78,7 @@ fn c14_commands_survive_the_loss_of_the_majority_with_their_tokens() {
         server.restart(member);
     }
     for (run, before) in all.iter_mut().zip(before) {
-        run.says(RESUMED);
+        run.wait_for_stderr(RESUMED);
         until("it works again", || run.work() != before);
         run.end_work();
         assert_eq!((run.exit(), run.stdout.next()), (Some(0), None));
@@ -98,7 +98,7 @@ fn l22_a_paused_command_never_runs_again_after_a_loss() {
             _ => PAUSING,
         };
         let mut run = Run::spawn(&server, &format!("{options} a -- {IN_OTHER_GROUP}"));
-        let work = run.started();
+        let work = run.wait_until_started();
         let before = run.pause(&server, work);
         match cause {
             "forced" | "expired" => {
@@ -126,7 +126,7 @@ fn l22_a_paused_command_never_runs_again_after_a_loss() {
             }
             _ => {}
         }
-        until("the work is dead", || !runs(work));
+        until("the work is dead", || !is_running(work));
         // The exit does not wait for the cluster.
         let exit = (cause != "lockctl killed").then_some(76);
         assert_eq!((run.exit(), run.work(), run.stdout.next()), (exit, before, None), "{cause}");
@@ -140,11 +140,11 @@ fn a_lock_from_acquire_is_still_held_when_a_paused_script_resumes() {
     let acquire = format!("--pid {} inner", std::process::id());
     server.text(&words(&format!("acquire --lease 3s {acquire}")));
     let run = Run::spawn(&server, &format!("{PAUSING} outer --"));
-    run.pause(&server, run.started());
+    run.pause(&server, run.wait_until_started());
     // Both leases expire during this time.
     sleep(Duration::from_secs(3));
     resume(&server);
-    run.says(RESUMED);
+    run.wait_for_stderr(RESUMED);
     assert!(!is_free(&server, "inner"));
     server.text(&words(&format!("release {acquire}")));
 }
@@ -153,18 +153,18 @@ fn a_lock_from_acquire_is_still_held_when_a_paused_script_resumes() {
 fn signals_are_deferred_until_a_pause_ends() {
     let server = serving();
     let mut run = Run::spawn(&server, &format!("{PAUSING} {JOB} --"));
-    let work = run.started();
+    let work = run.wait_until_started();
     let before = run.pause(&server, work);
     for with in [Signal::CONT, Signal::TERM] {
         run.signal(with);
     }
-    run.says("will receive the signal when it resumes");
+    run.wait_for_stderr("will receive the signal when it resumes");
     run.signal(Signal::TSTP);
-    run.says("cannot be suspended");
+    run.wait_for_stderr("cannot be suspended");
     assert!(is_stopped(work) && run.work() == before);
     resume(&server);
     assert_eq!((run.exit(), run.stdout.next().as_deref()), (Some(9), Some("terminated")));
-    assert_eq!(latest(&server, "job").outcome, RunOutcome::Failed { status: Some(9) });
+    assert_eq!(latest_run(&server, "job").outcome, RunOutcome::Failed { status: Some(9) });
     assert!(is_free(&server, "job"));
 }
 
@@ -172,7 +172,7 @@ fn signals_are_deferred_until_a_pause_ends() {
 fn l22_a_command_resumed_by_another_process_is_paused_again() {
     let server = serving();
     let run = Run::spawn(&server, &format!("{PAUSING} a -- {IN_OTHER_GROUP}"));
-    let work = run.started();
+    let work = run.wait_until_started();
     run.pause(&server, work);
     signal(work.unsigned_abs(), Signal::CONT);
     until("it is stopped again", || is_stopped(work));
@@ -186,7 +186,7 @@ fn l22_a_pause_reaches_processes_that_start_during_it() {
         let forks = r#"while :; do timeout 9 sh -c 'sleep 0.1; echo forked >> work' & sleep 0.05; done & "$@""#;
         fs::write(dir.path().join("forks.sh"), forks).expect("written");
     });
-    let work = run.started();
+    let work = run.wait_until_started();
     until("a forked process has written", || run.work().contains("forked"));
     let before = run.pause(&server, work);
     sleep(Duration::from_millis(400));
@@ -201,7 +201,7 @@ fn l22_only_a_nested_run_resumes_its_own_command() {
         let other = serving();
         let line = format!("{PAUSING} a -- lockctl run --endpoints {} {inner}", other.endpoint);
         let mut run = Run::spawn(&server, &line);
-        let work = run.started();
+        let work = run.wait_until_started();
         // The inner lock must not expire, so its cluster has an outage, too.
         let has_grace = inner.contains("--outage-grace");
         if has_grace {
@@ -219,7 +219,7 @@ fn l22_only_a_nested_run_resumes_its_own_command() {
             until("the inner lock has expired", || is_free(&other, "b"));
         }
         resume(&server);
-        run.says(RESUMED);
+        run.wait_for_stderr(RESUMED);
         if is_lost {
             return assert_eq!((run.exit(), run.work()), (Some(76), before));
         }

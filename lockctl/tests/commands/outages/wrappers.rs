@@ -16,7 +16,7 @@ use super::pauses::{PAUSED, RESUMED, is_stopped, processes_with, status};
 use super::{Run, WORK, resume, serving};
 use crate::fake::Cluster;
 use crate::http::caller::Process;
-use crate::program::{Lines, TIMEOUT, endpoints, exit_of, in_parallel, pid_in, runs, until};
+use crate::program::{Lines, TIMEOUT, endpoints, exit_of, in_parallel, is_running, pid_in, until};
 use crate::server::Server;
 
 const PAUSING: &str = "--lease 10s --outage-grace 2m";
@@ -102,7 +102,7 @@ fn is_usable(wrapper: &str) -> bool {
 fn pause(server: &Server, all: &[Wrapped]) -> Vec<String> {
     signal(server.cluster.pid(1), Signal::STOP);
     let paused = |it: &Wrapped| {
-        it.run.says(PAUSED);
+        it.run.wait_for_stderr(PAUSED);
         until(&format!("it is stopped: {}", it.line), || is_stopped(it.worker));
         it.run.work()
     };
@@ -126,7 +126,7 @@ fn l22_no_wrapped_worker_writes_while_a_rival_holds_the_lock() {
         it.run.signal(Signal::CONT);
     }
     for (it, before) in all.iter_mut().zip(before) {
-        assert_eq!((it.run.exit(), runs(it.worker), it.run.work()), (Some(76), false, before), "{}", it.line);
+        assert_eq!((it.run.exit(), is_running(it.worker), it.run.work()), (Some(76), false, before), "{}", it.line);
     }
 }
 
@@ -137,7 +137,7 @@ fn c14_each_wrapped_worker_resumes_and_succeeds() {
     let before = pause(&server, &all);
     resume(&server);
     for (it, before) in all.iter_mut().zip(before) {
-        it.run.says(RESUMED);
+        it.run.wait_for_stderr(RESUMED);
         until(&format!("it works again: {}", it.line), || it.run.work() != before);
         it.run.end_work();
         assert_eq!(it.run.exit(), Some(0), "{}", it.line);
@@ -153,7 +153,7 @@ fn l22_a_signal_to_lockctl_terminates_each_wrapped_worker_before_the_release() {
             let rival = &rival;
             scope.spawn(move || {
                 let _guard = block_on(rival.acquire_timeout(lock, Mode::Exclusive, TIMEOUT)).expect("the lock");
-                assert!(!runs(*worker), "{line}");
+                assert!(!is_running(*worker), "{line}");
             });
             run.signal(Signal::TERM);
         }
@@ -171,9 +171,9 @@ fn l22_a_worker_is_terminated_if_its_script_exits_successfully_on_a_signal() {
             let script = r#"trap 'exit 0' TERM USR1; setsid -fw "$@" & wait"#;
             fs::write(dir.path().join("trap.sh"), script).expect("written");
         });
-        let worker = run.started();
+        let worker = run.wait_until_started();
         run.signal(with);
-        assert_eq!((run.exit(), runs(worker)), (Some(0), false));
+        assert_eq!((run.exit(), is_running(worker)), (Some(0), false));
     }
 }
 
@@ -183,15 +183,15 @@ fn p3_a_worker_is_terminated_if_a_signal_reaches_its_wrapper_before_lockctl() {
     let mut run = Run::spawn_with(&server, "--lease 1m a -- sh wrapper.sh", |_, dir| {
         fs::write(dir.path().join("wrapper.sh"), r#"setsid -fw "$@"; sleep 60"#).expect("written");
     });
-    let worker = run.started();
+    let worker = run.wait_until_started();
     let wrapper: i32 = status(worker)[1].parse().expect("its parent");
     run.signal(Signal::STOP);
     signal(wrapper.unsigned_abs(), Signal::TERM);
-    until("the wrapper has ended", || !runs(wrapper));
+    until("the wrapper has ended", || !is_running(wrapper));
     for with in [Signal::TERM, Signal::CONT] {
         run.signal(with);
     }
-    assert_eq!((run.exit(), runs(worker)), (Some(143), false));
+    assert_eq!((run.exit(), is_running(worker)), (Some(143), false));
 }
 
 #[test]
@@ -201,9 +201,9 @@ fn l22_an_orphan_in_another_session_is_paused_and_terminated_when_the_lock_is_lo
         fs::write(dir.path().join("orphan.sh"), r#"setsid sh -c 'env -i "$@" &' sh "$@"; exec sleep 60"#)
             .expect("written");
     });
-    let worker = run.started();
+    let worker = run.wait_until_started();
     let before = run.pause(&server, worker);
-    assert_eq!((run.exit(), runs(worker), run.work()), (Some(76), false, before));
+    assert_eq!((run.exit(), is_running(worker), run.work()), (Some(76), false, before));
 }
 
 #[test]
@@ -215,13 +215,13 @@ fn l22_lingering_processes_are_paused_and_terminated_with_their_daemons() {
             let script = r#"setsid -f sh -c 'echo $$ > pid; exec sleep 60'; "$@" &"#;
             fs::write(dir.path().join("leave.sh"), script).expect("written");
         });
-        let all = [run.started(), pid_in(&run.file("pid"))];
+        let all = [run.wait_until_started(), pid_in(&run.file("pid"))];
         if options.contains("--outage-grace") {
             run.pause(&server, all[0]);
         } else {
             signal(server.cluster.pid(1), Signal::STOP);
         }
-        assert_eq!((run.exit(), all.map(runs)), (Some(76), [false; 2]), "{options}");
+        assert_eq!((run.exit(), all.map(is_running)), (Some(76), [false; 2]), "{options}");
     });
 }
 
@@ -233,8 +233,8 @@ fn p4_a_daemon_survives_any_exit_status_except_that_of_a_timeout_or_signal() {
             let script = format!(r#"setsid -f "$@"; until [ -e work ]; do sleep 0.02; done; exit {status}"#);
             fs::write(dir.path().join("daemon.sh"), script).expect("written");
         });
-        let daemon = run.started();
-        assert_eq!((run.exit(), runs(daemon)), (Some(status), survives));
+        let daemon = run.wait_until_started();
+        assert_eq!((run.exit(), is_running(daemon)), (Some(status), survives));
         run.end_work();
         // The daemon's shell can report its terminated child before `lockctl` has written its own line.
         let said: Vec<String> = std::iter::from_fn(|| run.stderr.next()).collect();
@@ -253,7 +253,7 @@ exec "$0" run --linger 0 a -- sh -c 'env -i setsid -f sh -c "echo \$\$ > orphan;
     command.env("LOCK_CONFIG", "/dev/null").env("LOCK_ENDPOINTS", &server.endpoint);
     assert_eq!(exit_of(&mut command.spawn().expect("it starts")), Some(124));
     let [inherited, orphan] = ["inherited", "orphan"].map(|name| pid_in(&dir.path().join(name)));
-    assert_eq!((runs(inherited), runs(orphan)), (true, false));
+    assert_eq!((is_running(inherited), is_running(orphan)), (true, false));
     kill_process_group(Pid::from_raw(inherited).expect("not 0"), Signal::KILL).expect("it lives");
 }
 
@@ -269,7 +269,7 @@ while :; do setsid -w sh -c 'echo $$ >> work; exec sleep 20'; done & done; wait"
     // A worker that has escaped needs time to start.
     sleep(Duration::from_millis(300));
     let workers: Vec<i32> = run.work().lines().map(|line| line.parse().expect("a process id")).collect();
-    assert!(!workers.is_empty() && !workers.into_iter().any(runs));
+    assert!(!workers.is_empty() && !workers.into_iter().any(is_running));
 }
 
 #[test]
@@ -281,8 +281,8 @@ fn l22_one_sigterm_terminates_each_paused_worker_without_resuming_it() {
         it.run.signal(Signal::TERM);
     }
     for (it, before) in all.iter_mut().zip(before) {
-        it.run.says("lockctl received SIGTERM");
-        assert_eq!((it.run.exit(), runs(it.worker), it.run.work()), (Some(76), false, before), "{}", it.line);
+        it.run.wait_for_stderr("lockctl received SIGTERM");
+        assert_eq!((it.run.exit(), is_running(it.worker), it.run.work()), (Some(76), false, before), "{}", it.line);
     }
 }
 
@@ -301,7 +301,7 @@ fn l22_each_wrapped_worker_is_terminated_if_lockctl_or_the_first_process_is_kill
         }
         for it in &mut all {
             assert_eq!(it.run.exit(), (!kills_lockctl).then_some(137), "{}", it.line);
-            until(&format!("it is dead: {}", it.line), || !runs(it.worker));
+            until(&format!("it is dead: {}", it.line), || !is_running(it.worker));
         }
     }
 }
@@ -321,11 +321,11 @@ fn a_daemon_survives_the_normal_exit_of_a_command_that_was_paused_and_reloaded()
     let daemon = pid_in(&run.file("pid"));
     run.pause(&server, daemon);
     resume(&server);
-    run.says(RESUMED);
+    run.wait_for_stderr(RESUMED);
     run.signal(Signal::USR1);
     until("it has reloaded", || run.file("reloaded").exists());
     run.end_work();
-    assert_eq!((run.exit(), runs(daemon), is_stopped(daemon)), (Some(0), true, false));
+    assert_eq!((run.exit(), is_running(daemon), is_stopped(daemon)), (Some(0), true, false));
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn l22_a_worker_that_becomes_root_gets_sigterm_instead_of_a_pause() {
         let worker = said.next().expect("the work begins").parse().expect("a process id");
         cluster.control.freeze.store(true, Ordering::SeqCst);
         assert_eq!(
-            (said.next().as_deref(), exit_of(&mut lockctl.0), runs(worker)),
+            (said.next().as_deref(), exit_of(&mut lockctl.0), is_running(worker)),
             (Some("terminated"), Some(76), false)
         );
     });

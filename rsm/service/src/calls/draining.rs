@@ -14,14 +14,14 @@ use tokio::sync::watch;
 pub(super) struct Draining<T> {
     transport: T,
     /// The error from a write after the client disconnected. Later responses are discarded.
-    gone: Option<io::Error>,
+    write_error: Option<io::Error>,
     /// `None` once all messages have been read. No more reads follow, so a write must report the error.
-    present: Option<watch::Sender<()>>,
+    presence: Option<watch::Sender<()>>,
 }
 
 impl<T> Draining<T> {
     pub(super) fn new(transport: T, present: watch::Sender<()>) -> Self {
-        Draining { transport, gone: None, present: Some(present) }
+        Draining { transport, write_error: None, presence: Some(present) }
     }
 
     fn write(
@@ -30,13 +30,13 @@ impl<T> Draining<T> {
         write: impl FnOnce(&mut T, &mut Context<'_>) -> Poll<io::Result<()>>,
     ) -> Poll<io::Result<()>> {
         use io::ErrorKind::{BrokenPipe, ConnectionReset};
-        if self.gone.is_none() {
+        if self.write_error.is_none() {
             match ready!(write(&mut self.transport, context)) {
                 Err(error)
-                    if self.present.is_some()
+                    if self.presence.is_some()
                         && matches!(wire::innermost(&error).kind(), BrokenPipe | ConnectionReset) =>
                 {
-                    self.gone = Some(error);
+                    self.write_error = Some(error);
                 }
                 result => return Poll::Ready(result),
             }
@@ -54,8 +54,8 @@ impl<T: Stream<Item = io::Result<In>> + Unpin, In> Stream for Draining<T> {
             return Poll::Ready(message);
         }
         // All messages have been read, so it is time to report an earlier write error.
-        self.present = None;
-        Poll::Ready(self.gone.take().map(Err))
+        self.presence = None;
+        Poll::Ready(self.write_error.take().map(Err))
     }
 }
 
@@ -67,7 +67,7 @@ impl<T: Sink<Out, Error = io::Error> + Unpin, Out> Sink<Out> for Draining<T> {
     }
 
     fn start_send(mut self: Pin<&mut Self>, message: Out) -> io::Result<()> {
-        if self.gone.is_some() { Ok(()) } else { self.transport.start_send_unpin(message) }
+        if self.write_error.is_some() { Ok(()) } else { self.transport.start_send_unpin(message) }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -56,7 +56,7 @@ impl<In> LongPolls<In> {
 /// A permit that a call must take before it builds a large response.
 #[derive(Clone, Debug)]
 pub struct LargeResponsePermit {
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     taken: Arc<OnceCell<OwnedSemaphorePermit>>,
 }
 
@@ -64,7 +64,7 @@ impl LargeResponsePermit {
     /// Waits until the connection has fewer than eight large responses in flight.
     pub async fn take(&self) {
         // An error means that the semaphore is closed, which never happens.
-        drop(self.taken.get_or_try_init(|| Arc::clone(&self.places).acquire_owned()).await);
+        drop(self.taken.get_or_try_init(|| Arc::clone(&self.permits).acquire_owned()).await);
     }
 }
 
@@ -137,7 +137,7 @@ fn call_factory() -> impl Fn() -> Call {
     let places = Arc::new(Semaphore::new(LARGE_CALLS_MAX));
     let open = Arc::new(());
     move || Call {
-        large: LargeResponsePermit { places: Arc::clone(&places), taken: Arc::default() },
+        large: LargeResponsePermit { permits: Arc::clone(&places), taken: Arc::default() },
         connection: Arc::downgrade(&open),
     }
 }

@@ -123,7 +123,7 @@ impl FromStr for LogMib {
     fn from_str(text: &str) -> Result<Self, String> {
         let mib = text.parse().ok().filter(|mib| LOG_MIB.contains(mib));
         mib.map(LogMib).ok_or_else(|| {
-            let text = wire::secret::shown(text);
+            let text = wire::secret::redacted(text);
             format!("log-mib must be from {} to {}, not {text}", LOG_MIB.start(), LOG_MIB.end())
         })
     }

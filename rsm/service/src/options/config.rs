@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use wire::input::{self, find_character, line_of, or_variable};
-use wire::secret::{hide_in, shown};
+use wire::secret::{hide_in, redacted};
 
 use crate::member::wildcard_address_warning;
 use crate::options::table::Variables;
@@ -87,7 +87,7 @@ impl<'a> TomlFile<'a> {
             None => {
                 let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
                 // serde echoes a string of the wrong type in double quotes.
-                let message = hide_in(&message).split('"').map(shown).collect::<Vec<_>>().join("\"");
+                let message = hide_in(&message).split('"').map(redacted).collect::<Vec<_>>().join("\"");
                 in_plain_words(&message)
             }
         };

@@ -115,14 +115,14 @@ struct Client {
     collector: Collector,
     agent: ureq::Agent,
     /// The last request failed.
-    fails: AtomicBool,
+    is_failing: AtomicBool,
 }
 
 impl Client {
     fn new(collector: Collector) -> Client {
         let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).max_redirects(0);
         let agent = config.timeout_global(Some(REQUEST_TIMEOUT)).build().new_agent();
-        Client { collector, agent, fails: AtomicBool::new(false) }
+        Client { collector, agent, is_failing: AtomicBool::new(false) }
     }
 
     /// Sends a request to the collector, retrying up to three times if it is busy or unreachable. Returns the HTTP
@@ -165,7 +165,7 @@ impl HttpClient for Client {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let status = self.post(&request.map(|body| body.to_vec()));
         let fails = !status.as_ref().is_ok_and(|status| (200..300).contains(status));
-        match (fails, self.fails.swap(fails, Ordering::Relaxed)) {
+        match (fails, self.is_failing.swap(fails, Ordering::Relaxed)) {
             (true, false) => {
                 let answer = status.as_ref().map_or_else(ToString::to_string, |status| format!("HTTP status {status}"));
                 tracing::warn!(collector = %self.collector, error = answer, "cannot export trace spans; dropping them \

@@ -69,7 +69,7 @@ impl Variables {
             reader.parse(name, "a whole number", |text| text.parse::<u32>().ok());
         }
         for (names, reason) in UNSUPPORTED {
-            let lines: Vec<String> = names.iter().flat_map(|name| reader.ignored(name, reason)).collect();
+            let lines: Vec<String> = names.iter().flat_map(|name| reader.warnings_if_set(name, reason)).collect();
             reader.warnings.extend(lines);
         }
         for name in with_traces_variant("OTEL_EXPORTER_OTLP_PROTOCOL") {
@@ -77,7 +77,7 @@ impl Variables {
             reader.parse(&name, expected, |text| (text == "http/protobuf").then_some(()));
         }
         let reason = "spans are sent only to the collector in the otlp-endpoint setting";
-        let ignored_endpoints = reader.ignored("OTEL_EXPORTER_OTLP_ENDPOINT", reason);
+        let ignored_endpoints = reader.warnings_if_set("OTEL_EXPORTER_OTLP_ENDPOINT", reason);
         let is_disabled = reader.parse("OTEL_SDK_DISABLED", "true or false", |text| text.parse::<bool>().ok());
         let exporter = reader.parse("OTEL_TRACES_EXPORTER", "otlp or none", |text| {
             ["otlp", "none"].into_iter().find(|known| text.split(',').any(|name| name.trim() == *known))
@@ -121,7 +121,7 @@ impl<F: Fn(&str) -> Option<String>> Reader<F> {
     }
 
     /// A warning for each form of the variable that is set. It omits the value, which can contain a password.
-    fn ignored(&self, name: &str, reason: &str) -> Vec<String> {
+    fn warnings_if_set(&self, name: &str, reason: &str) -> Vec<String> {
         let set = with_traces_variant(name).filter(|name| (self.variable)(name).is_some());
         set.map(|name| format!("ignoring {name}: {reason}")).collect()
     }

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
     let tests = vec![
         test("no_number_is_lost_when_the_primary_is_killed", || on_members(3, survive_a_kill)),
         test("metrics_have_the_prefix_of_the_program", || on_members(1, have_metrics)),
-        test("wrong_settings_give_one_line_and_status_2", refuse_wrong_settings),
+        test("wrong_settings_give_one_line_and_status_2", reject_wrong_settings),
     ];
     libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
 }
@@ -147,7 +147,7 @@ async fn have_metrics(cluster: Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn refuse_wrong_settings() -> anyhow::Result<()> {
+fn reject_wrong_settings() -> anyhow::Result<()> {
     for (arguments, variable, expected) in [
         (["--id=1", "--lunch"], "", "counter: unexpected argument '--lunch' found"),
         (

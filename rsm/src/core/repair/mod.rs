@@ -56,9 +56,9 @@ pub struct Damaged {
     /// What the store holds. The entries are in order and have gaps, and none is skipped.
     pub recovered: StoredState,
     /// The lost ops, as text.
-    pub ops: String,
+    pub lost_ops: String,
     /// The last lost op.
-    pub last_lost: u64,
+    pub last_lost_op: u64,
 }
 
 /// What a member has answered since the last progress. Only the first answer to a request counts.
@@ -68,7 +68,7 @@ struct Answers {
     /// Number of requests answered since the repair last made progress. It determines the kind of the next request.
     answers: u32,
     /// Consecutive unhelpful answers while the member was the active primary.
-    useless: u32,
+    unhelpful_answers: u32,
     /// Time until which the member is skipped when its turn comes.
     pauses_until: Micros,
 }
@@ -102,12 +102,12 @@ pub struct Repair {
     /// The end of the gap up to which the chain was requested. It may be a later gap.
     chain_upto: Viewstamp,
     /// The log is unchanged from the stored one up to here.
-    untouched: Viewstamp,
+    unchanged_upto: Viewstamp,
     /// The end of the log is unknown, so only a new incarnation is safe.
     end_is_lost: bool,
-    ops: String,
+    lost_ops: String,
     /// The member that was asked last, as an index into `others`, and when.
-    asked: Option<(usize, Micros)>,
+    last_request: Option<(usize, Micros)>,
     answers_of: BTreeMap<MemberId, Answers>,
     /// The highest op that any chain has reached.
     furthest_op: u64,
@@ -119,7 +119,11 @@ pub struct Repair {
 impl Repair {
     /// Starts repairing a store, by asking the members of its last view as well as the given ones.
     pub fn new(damaged: Damaged, configured: &[MemberId], timing: Timing) -> Repair {
-        let Damaged { recovered: StoredState { identity, control, snapshot, entries, .. }, ops, last_lost } = damaged;
+        let Damaged {
+            recovered: StoredState { identity, control, snapshot, entries, .. },
+            lost_ops: ops,
+            last_lost_op: last_lost,
+        } = damaged;
         let listed = control.config.iter().flat_map(|config| &config.last.slots).map(|slot| slot.member);
         let mut others: Vec<_> =
             listed.chain(configured.iter().copied()).filter(|member| *member != identity.member).collect();
@@ -148,10 +152,10 @@ impl Repair {
             entries: entries.collect(),
             chain: Vec::new(),
             chain_upto: Viewstamp::default(),
-            untouched: base,
+            unchanged_upto: base,
             end_is_lost,
-            ops,
-            asked: None,
+            lost_ops: ops,
+            last_request: None,
             answers_of: BTreeMap::new(),
             furthest_op: 0,
             verdict: None,
@@ -159,11 +163,11 @@ impl Repair {
         };
 
         // The repair rewrites only the entries after `untouched`.
-        if let Some((before_gap, _)) = repair.gap() {
-            repair.untouched = before_gap;
+        if let Some((before_gap, _)) = repair.first_gap() {
+            repair.unchanged_upto = before_gap;
         } else {
             // The store reports missing entries, but there is no gap, so it is the end of the log that is missing.
-            repair.untouched = repair.last();
+            repair.unchanged_upto = repair.last();
             repair.end_is_lost = true;
         }
         repair
@@ -176,7 +180,7 @@ impl Repair {
 
     /// Asks the next member once the previous one has had enough time.
     pub fn on_tick(&mut self, now: Micros, out: &mut Output) {
-        let is_due = self.asked.is_none_or(|(_, at)| now >= at + self.timing.retransmit);
+        let is_due = self.last_request.is_none_or(|(_, at)| now >= at + self.timing.retransmit);
         if is_due && self.verdict.is_none() {
             self.ask_next(now, out);
         }
@@ -247,8 +251,8 @@ impl Repair {
     }
 
     /// The lost ops, as text.
-    pub fn ops(&self) -> &str {
-        &self.ops
+    pub fn lost_ops(&self) -> &str {
+        &self.lost_ops
     }
 
     /// The number of ops that came from each member.
@@ -266,10 +270,10 @@ impl Repair {
             format!(
                 "log entries {} are damaged and cannot be repaired; this member will copy the data from the others \
                  once a majority of them is available",
-                self.ops
+                self.lost_ops
             )
         } else {
-            format!("log entries {} are damaged; asking member {asked} for them", self.ops)
+            format!("log entries {} are damaged; asking member {asked} for them", self.lost_ops)
         };
         Status {
             identity: self.identity,
@@ -303,7 +307,7 @@ impl Repair {
     }
 
     /// The first gap.
-    fn gap(&self) -> Option<(Viewstamp, Viewstamp)> {
+    fn first_gap(&self) -> Option<(Viewstamp, Viewstamp)> {
         self.gaps().next()
     }
 
@@ -339,7 +343,7 @@ impl Repair {
 
     /// Asks the next member in round-robin order, skipping any that are paused.
     fn ask_next(&mut self, now: Micros, out: &mut Output) {
-        let first = self.asked.map_or(0, |(index, _)| index + 1);
+        let first = self.last_request.map_or(0, |(index, _)| index + 1);
         for turn in first..first + self.others.len() {
             let index = turn % self.others.len();
             let member = self.others[index];
@@ -351,7 +355,7 @@ impl Repair {
 
     fn ask(&mut self, now: Micros, index: usize, (after, upto): (Viewstamp, Option<Viewstamp>), out: &mut Output) {
         let Some(to) = self.others.get(index).copied() else { return };
-        self.asked = Some((index, now));
+        self.last_request = Some((index, now));
         let asked = self.answers_of.entry(to).or_default();
         asked.has_open_request = true;
         asked.pauses_until =
@@ -371,7 +375,7 @@ impl Repair {
         if self.end_is_lost {
             return (self.last(), None);
         }
-        let Some((before_gap, gap_end)) = self.gap() else { return (self.last(), None) };
+        let Some((before_gap, gap_end)) = self.first_gap() else { return (self.last(), None) };
         let chain_end = self.chain.last().map(|entry| entry.viewstamp);
 
         let answers = self.answers_of(member).answers;
@@ -437,11 +441,11 @@ impl Repair {
         // committed entries.
         let sender = self.answers_of.entry(from).or_default();
         if !serves {
-            sender.useless = 0;
+            sender.unhelpful_answers = 0;
             return;
         }
-        sender.useless += u32::from(is_first_answer);
-        if self.end_is_lost || sender.useless > USELESS_ANSWERS_MAX {
+        sender.unhelpful_answers += u32::from(is_first_answer);
+        if self.end_is_lost || sender.unhelpful_answers > USELESS_ANSWERS_MAX {
             self.verdict = Some(Verdict::GivenUp);
         }
     }
@@ -491,14 +495,14 @@ impl Repair {
 
     /// Whether the log has a gap, and contains this viewstamp before the first one.
     fn is_stored_before_gap(&self, viewstamp: Viewstamp) -> bool {
-        self.gap().is_some_and(|(before_gap, _)| viewstamp.op <= before_gap.op) && self.contains(viewstamp)
+        self.first_gap().is_some_and(|(before_gap, _)| viewstamp.op <= before_gap.op) && self.contains(viewstamp)
     }
 
     /// Asks the same member for more, or finishes the repair.
     fn ask_for_more(&mut self, now: Micros, out: &mut Output) {
-        if self.gap().is_none() {
+        if self.first_gap().is_none() {
             self.verdict = Some(Verdict::Whole(self.changed_entries()));
-        } else if let Some((index, _)) = self.asked {
+        } else if let Some((index, _)) = self.last_request {
             let question = match self.chain.last() {
                 Some(entry) => (entry.viewstamp, Some(self.chain_upto)),
                 None => self.next_request(self.others[index]),
@@ -511,7 +515,7 @@ impl Repair {
     /// the entries, and `upto` is the end of the gap for which they were requested. Returns `false` if they are
     /// invalid, or if `previous` is neither in the chain nor in the log before the first gap.
     fn extend_chain(&mut self, previous: Viewstamp, entries: &[Arc<Entry>], upto: Viewstamp) -> bool {
-        if self.gap().is_none() || !is_chain_within(previous, entries, upto) {
+        if self.first_gap().is_none() || !is_chain_within(previous, entries, upto) {
             return false;
         }
 
@@ -545,7 +549,7 @@ impl Repair {
             self.contains(from) && is_chain_within(from, &chain, upto),
             "S10: only an unbroken chain that continues the stored log fills a gap"
         );
-        self.untouched = self.untouched.min(from);
+        self.unchanged_upto = self.unchanged_upto.min(from);
         let dropped: Vec<u64> = self.entries.range(from.op + 1..=upto.op).map(|(op, _)| *op).collect();
         for op in dropped {
             self.entries.remove(&op);
@@ -555,7 +559,7 @@ impl Repair {
     }
 
     fn changed_entries(&self) -> Vec<Arc<Entry>> {
-        self.entries.range(self.untouched.op + 1..).map(|(_, entry)| Arc::clone(entry)).collect()
+        self.entries.range(self.unchanged_upto.op + 1..).map(|(_, entry)| Arc::clone(entry)).collect()
     }
 }
 

@@ -45,10 +45,10 @@ fn damaged(member: u64, entries: Vec<Entry>, last_lost: u64) -> Damaged {
     };
     let slots = (1..=3).map(slot).collect();
     let view = View { number: 1, parent: 0, cluster: ClusterId(7), primary: MemberId(1), slots };
-    let control = Control { founding: None, config: Some(paxos::Durable::after(view)) };
+    let control = Control { bootstrap_view: None, config: Some(paxos::Durable::after(view)) };
     let recovered =
         StoredState { identity: identity(member), control, snapshot: None, skipped: None, entries, dead_bytes: 0 };
-    Damaged { recovered, ops: "some".into(), last_lost }
+    Damaged { recovered, lost_ops: "some".into(), last_lost_op: last_lost }
 }
 
 fn without(entries: &[Entry], lost: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
@@ -130,7 +130,7 @@ fn entries_that_do_not_fit_the_gap_are_ignored() {
     ];
     for message in wrong {
         assert_eq!(deliver(&mut repair, 2, message.clone()), None, "{message:?}");
-        assert_eq!(repair.gap(), Some((at(1, 3), at(1, 6))), "{message:?}");
+        assert_eq!(repair.first_gap(), Some((at(1, 3), at(1, 6))), "{message:?}");
     }
 }
 
@@ -284,7 +284,7 @@ fn outdated_answers_do_not_count_as_useless() {
         deliver(&mut repair, 2, kept(at(1, 4), at(1, 3), &nine[3..4], true));
     }
     assert_eq!(repair.take_verdict(), None);
-    assert_eq!(repair.gap(), Some((at(1, 6), at(1, 7))));
+    assert_eq!(repair.first_gap(), Some((at(1, 6), at(1, 7))));
 }
 
 /// Otherwise two members with two gaps each could wait for each other forever.
@@ -295,7 +295,7 @@ fn an_answer_that_ends_after_the_first_gap_fills_it() {
     sent_request(&mut repair, 0);
     // Asks from an earlier viewstamp, over both gaps. The other member has lost op 7.
     deliver(&mut repair, 2, kept(at(1, 8), at(1, 2), &nine[2..6], false));
-    assert_eq!(repair.gap(), Some((at(1, 7), at(1, 8))));
+    assert_eq!(repair.first_gap(), Some((at(1, 7), at(1, 8))));
     deliver(&mut repair, 2, kept(at(1, 8), at(1, 7), &nine[7..8], false));
     assert_matches!(repair.take_verdict(), Some(Verdict::Whole(_)));
     assert_eq!(repair.into_stored_state().entries, nine);
@@ -438,7 +438,7 @@ fn a_member_whose_log_ends_between_two_gaps_fills_the_first() {
         _ => answer_from_full_log(&all[..6], after, upto, 9),
     });
     assert_eq!(
-        (verdict, repair.gap()),
+        (verdict, repair.first_gap()),
         (None, Some((at(3, 6), at(3, 7)))),
         "only the entry that no member has is missing"
     );

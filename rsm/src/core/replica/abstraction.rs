@@ -50,7 +50,7 @@ impl<M: StateMachine> Replica<M> {
                     *since = now;
                 }
             }
-            Role::Outsider { asked_at, refused } => (*asked_at, *refused) = (None, None),
+            Role::Outsider { asked_at, rejection_reason: refused } => (*asked_at, *refused) = (None, None),
             Role::Backup(backup) => {
                 backup.heard_at = now;
                 backup.reported_at = now;
@@ -74,12 +74,12 @@ impl<M: StateMachine> Replica<M> {
 
 fn erase_primary_timestamps(primary: &mut Primary, now: Micros) {
     primary.heartbeat_at = now;
-    primary.moved_at = now;
+    primary.last_progress_at = now;
     primary.entered_at = now;
     primary.agreeing.clear();
     primary.differing.clear();
     for progress in primary.progress.values_mut() {
-        progress.moved_at = now;
+        progress.last_progress_at = now;
         progress.heard_at = now;
         progress.fetches_until = 0;
         progress.backoff = Backoff::default();

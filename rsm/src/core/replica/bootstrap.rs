@@ -49,7 +49,7 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn tick_bootstrap(&mut self, now: Micros, out: &mut Output) {
         let retransmit = self.settings.timing.retransmit;
-        let own = self.settings.founding.clone();
+        let own = self.settings.bootstrap.clone();
         let Role::Bootstrapping(bootstrap) = &mut self.role else { return };
         if bootstrap.asked_at.is_some_and(|at| now < at + retransmit) {
             return;
@@ -88,7 +88,7 @@ impl<M: StateMachine> Replica<M> {
         if self.view().is_some() {
             return self.send_last_view(from.member, out);
         }
-        let own = self.settings.founding.clone();
+        let own = self.settings.bootstrap.clone();
         self.send(from.member, Message::Configuration(own), out);
         self.on_configuration(now, from, theirs, out);
     }
@@ -113,7 +113,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let Some(slots) = self.slots_if_all_agree(bootstrap) else { return };
 
-        let cluster = ClusterId::new(self.random.next(), &self.settings.founding.name);
+        let cluster = ClusterId::new(self.random.next(), &self.settings.bootstrap.name);
         // The proposer may be a witness, which is never primary.
         let primary = slots.iter().find(|slot| slot.kind == Kind::Replica).map_or(me, |slot| slot.member);
         let view = View { number: 1, parent: 0, cluster, primary, slots };
@@ -125,7 +125,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The slots of view 1, or `None` if a configured member has not answered or has a different configuration (S10).
     fn slots_if_all_agree(&self, bootstrap: &Bootstrapper) -> Option<Vec<Slot>> {
-        let own = &self.settings.founding;
+        let own = &self.settings.bootstrap;
         let mut slots = Vec::new();
         for (member, address, kind) in &own.members {
             let incarnation = if *member == self.identity.member {
@@ -161,12 +161,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// The member that creates the cluster: the one with the lowest number.
     fn creator(&self) -> Option<MemberId> {
-        self.settings.founding.members.iter().map(|(member, ..)| *member).min()
+        self.settings.bootstrap.members.iter().map(|(member, ..)| *member).min()
     }
 
     fn other_configured_members(&self) -> Vec<MemberId> {
         let me = self.identity.member;
-        self.settings.founding.members.iter().map(|(member, ..)| *member).filter(|member| *member != me).collect()
+        self.settings.bootstrap.members.iter().map(|(member, ..)| *member).filter(|member| *member != me).collect()
     }
 
     /// Stores the proposed view 1, replacing any earlier proposal, and confirms it once it is durable.
@@ -192,7 +192,8 @@ impl<M: StateMachine> Replica<M> {
     /// Whether this is a valid view 1 that has exactly the configured members, and lists this store.
     fn is_acceptable_first_view(&self, view: &View) -> bool {
         let listed = view.slots.iter().map(|slot| (slot.member, &slot.address, slot.kind));
-        let configured = self.settings.founding.members.iter().map(|(member, address, kind)| (*member, address, *kind));
+        let configured =
+            self.settings.bootstrap.members.iter().map(|(member, address, kind)| (*member, address, *kind));
         view.number == 1
             && listed.eq(configured)
             && view.is_well_formed()
@@ -240,7 +241,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn on_join_refused(&mut self, reason: String) {
-        if let Role::Outsider { refused, .. } = &mut self.role {
+        if let Role::Outsider { rejection_reason: refused, .. } = &mut self.role {
             *refused = Some(reason.chars().take(300).collect());
         }
     }
@@ -248,7 +249,7 @@ impl<M: StateMachine> Replica<M> {
     /// A one-line explanation for the operator of why this member has no view yet. Configuration mistakes come first,
     /// because waiting will not fix them.
     pub(super) fn bootstrap_wait_reason(&self, bootstrap: &Bootstrapper) -> String {
-        let own = &self.settings.founding;
+        let own = &self.settings.bootstrap;
         let mut silent = Vec::new();
         for (member, address, _) in &own.members {
             if *member == self.identity.member {

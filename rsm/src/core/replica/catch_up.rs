@@ -53,7 +53,7 @@ pub(super) struct Transfer {
     size_bytes: u64,
     hash: u64,
     /// The record that reserves room for it.
-    reserved: RecordNumber,
+    reserve_record: RecordNumber,
     /// The part that has arrived.
     image: SnapshotImage,
     asked_at: Micros,
@@ -78,7 +78,7 @@ impl Transfer {
     pub(super) fn forget_time(&mut self, now: Micros, by: RecordNumber) {
         self.asked_at = now;
         self.backoff = Backoff::default();
-        self.reserved = self.reserved.saturating_sub(by);
+        self.reserve_record = self.reserve_record.saturating_sub(by);
     }
 }
 
@@ -108,7 +108,7 @@ impl<M: StateMachine> Replica<M> {
             return; // The member refuses the next retransmission, too.
         }
         progress.outstanding.clear();
-        progress.moved_at = now;
+        progress.last_progress_at = now;
 
         if let Some(own_floor) = self.log.floor(have) {
             // The logs agree at least as far as the member has acknowledged.
@@ -208,7 +208,7 @@ impl<M: StateMachine> Replica<M> {
                     view,
                     size_bytes,
                     hash,
-                    reserved,
+                    reserve_record: reserved,
                     image,
                     asked_at: now,
                     backoff,
@@ -312,7 +312,7 @@ impl<M: StateMachine> Replica<M> {
         transfer.image.push(bytes);
         transfer.backoff.on_answered();
         if let Role::Primary(primary) = &mut self.role {
-            primary.moved_at = now;
+            primary.last_progress_at = now;
         }
         self.continue_transfer(now, out);
     }
@@ -352,7 +352,7 @@ impl<M: StateMachine> Replica<M> {
         let transfer = self.transfer.as_ref()?;
         let is_complete = transfer.image.size_bytes() == transfer.size_bytes
             && transfer.view == self.view_number()
-            && self.records.is_durable(transfer.reserved);
+            && self.records.is_durable(transfer.reserve_record);
         if is_complete { self.transfer.take() } else { None }
     }
 
@@ -382,16 +382,16 @@ impl<M: StateMachine> Replica<M> {
 /// acknowledged, forgets that acknowledgement so that the primary resends the part.
 fn forget_acknowledgement_if_lost(progress: &mut Progress, refused: Viewstamp, barrier: Option<Viewstamp>) {
     if refused == progress.acked {
-        progress.refusals += 1;
+        progress.mismatches += 1;
     }
 
     // S14: the member may have restored its log from its mirror and lack this part.
     // Acknowledgements below the barrier do not count for anything.
     let is_below_barrier = barrier.is_some_and(|barrier| progress.acked < barrier);
     let may_be_restored = progress.acked >= refused && is_below_barrier;
-    if may_be_restored || progress.refusals == REFUSALS_MAX {
+    if may_be_restored || progress.mismatches == REFUSALS_MAX {
         progress.acked = Viewstamp::default();
-        progress.refusals = 0;
+        progress.mismatches = 0;
     }
 }
 

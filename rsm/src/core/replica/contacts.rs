@@ -8,7 +8,7 @@ use crate::{Incarnation, MemberId, Micros, View};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contacts {
     /// When each member last sent a message under its listed incarnation.
-    heard: BTreeMap<MemberId, Micros>,
+    last_heard_at: BTreeMap<MemberId, Micros>,
     /// The listed incarnation of each member, and since when this member has known that it is
     /// listed.
     listed: BTreeMap<MemberId, (Incarnation, Micros)>,
@@ -24,15 +24,15 @@ impl Contacts {
             self.listed.insert(slot.member, known.copied().unwrap_or((slot.incarnation, now)));
         }
         let listed = &self.listed;
-        self.heard.retain(|member, _| listed.contains_key(member) && listed.get(member) == before.get(member));
+        self.last_heard_at.retain(|member, _| listed.contains_key(member) && listed.get(member) == before.get(member));
     }
 
     pub(super) fn record_contact(&mut self, now: Micros, member: MemberId) {
-        self.heard.insert(member, now);
+        self.last_heard_at.insert(member, now);
     }
 
     pub(super) fn heard_at(&self, member: MemberId) -> Option<Micros> {
-        self.heard.get(&member).copied()
+        self.last_heard_at.get(&member).copied()
     }
 
     /// When the member was last heard from, or when it was listed if that is later.
@@ -46,6 +46,6 @@ impl Contacts {
         for (_, since) in self.listed.values_mut() {
             *since = now;
         }
-        self.heard = members.into_iter().map(|member| (member, now)).collect();
+        self.last_heard_at = members.into_iter().map(|member| (member, now)).collect();
     }
 }

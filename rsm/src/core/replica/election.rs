@@ -18,7 +18,7 @@ pub(super) struct Election {
     /// When an earlier candidate in the order of succession last asked this member for a prevote.
     pub(super) earlier_asked_at: Option<Micros>,
     /// Other members that this one has proposed as the primary of the next view.
-    named: BTreeSet<MemberId>,
+    nominated: BTreeSet<MemberId>,
 }
 
 /// An attempt to get a view decided, from the first suspicion until the decision.
@@ -78,7 +78,7 @@ impl Election {
             asked_at: 0,
             rival_at: None,
             earlier_asked_at: None,
-            named: BTreeSet::new(),
+            nominated: BTreeSet::new(),
         }
     }
 
@@ -98,7 +98,7 @@ impl Election {
 
     /// Whether this member has proposed `member` as the primary of the next view.
     pub(super) fn has_nominated(&self, member: MemberId) -> bool {
-        self.named.contains(&member)
+        self.nominated.contains(&member)
     }
 
     /// When this member made its current proposal.
@@ -113,7 +113,7 @@ impl Election {
 
     /// Records that this member has proposed the next view. `other` is its primary, unless that is this member.
     pub(super) fn propose(&mut self, now: Micros, other: Option<MemberId>, is_in_round_zero: bool) {
-        self.named.extend(other);
+        self.nominated.extend(other);
         let hands_over = other.is_some();
         let failures = self.candidacy.as_ref().map_or(0, |candidacy| candidacy.failures);
         self.candidacy =
@@ -125,7 +125,7 @@ impl Election {
         self.candidacy = None;
         self.rival_at = None;
         self.earlier_asked_at = None;
-        self.named.clear();
+        self.nominated.clear();
     }
 
     /// Records that this member abandoned a view as primary before it started serving.

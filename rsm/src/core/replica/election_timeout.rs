@@ -42,9 +42,9 @@ pub(super) struct Pauses {
     /// The pauses within [`PAUSE_MEMORY`], oldest first. They do not overlap, which limits them to a few hundred.
     recent: Vec<Pause>,
     /// The election timeout for repeated pauses in µs, or 0.
-    lasting: Micros,
+    lasting_timeout: Micros,
     /// The election timeout for a pause that has just ended in µs, or 0.
-    brief: Micros,
+    brief_timeout: Micros,
     brief_until: Micros,
 }
 
@@ -69,7 +69,7 @@ impl Pauses {
         self.recent.retain(|pause| now < pause.ended_at + PAUSE_MEMORY);
         self.update_baseline();
         if now >= self.brief_until {
-            self.brief = 0;
+            self.brief_timeout = 0;
         }
         if let Some(last_tick_at) = self.last_tick_at.replace(now) {
             self.on_silence_ended(last_tick_at, now, timing);
@@ -110,8 +110,8 @@ impl Pauses {
         if timeout <= timing.suspect {
             return;
         }
-        if timeout >= self.brief {
-            self.brief = timeout;
+        if timeout >= self.brief_timeout {
+            self.brief_timeout = timeout;
             self.brief_until = now + timing.suspect;
         }
 
@@ -125,19 +125,20 @@ impl Pauses {
     }
 
     fn update_baseline(&mut self) {
-        self.lasting = self.recent.iter().map(|pause| pause.timeout.min(pause.timeout_before)).max().unwrap_or(0);
+        self.lasting_timeout =
+            self.recent.iter().map(|pause| pause.timeout.min(pause.timeout_before)).max().unwrap_or(0);
     }
 }
 
 impl<M: StateMachine> Replica<M> {
     /// How long a primary may be silent before this member suspects it, in µs.
     pub(crate) fn election_timeout(&self) -> Micros {
-        self.baseline_election_timeout().max(self.pauses.brief)
+        self.baseline_election_timeout().max(self.pauses.brief_timeout)
     }
 
     /// The election timeout without its brief rise after each pause. This is the value that operators see.
     pub(crate) fn baseline_election_timeout(&self) -> Micros {
-        self.pauses.lasting.max(self.settings.timing.suspect)
+        self.pauses.lasting_timeout.max(self.settings.timing.suspect)
     }
 
     /// Whether this member has heard from its primary (or, as primary, from a majority) within the timeouts of a quiet

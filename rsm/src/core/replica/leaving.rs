@@ -28,7 +28,7 @@ const ROUNDS_MAX: u32 = 1000;
 #[derive(Clone, Debug)]
 pub(super) struct Leaving {
     /// Members that know the view.
-    aware: BTreeSet<MemberId>,
+    informed_members: BTreeSet<MemberId>,
     /// Number of rounds in which the others have been told.
     rounds: u32,
     told_at: Micros,
@@ -38,7 +38,7 @@ pub(super) struct Leaving {
 
 impl Leaving {
     pub(super) fn new(listed_in: Option<u64>) -> Self {
-        Leaving { aware: BTreeSet::new(), rounds: 0, told_at: 0, listed_in }
+        Leaving { informed_members: BTreeSet::new(), rounds: 0, told_at: 0, listed_in }
     }
 
     /// Resets the state to what it would be after one round at `now`.
@@ -49,7 +49,7 @@ impl Leaving {
     }
 
     pub(super) fn waits_for(&self, majority: usize) -> String {
-        let aware = self.aware.len();
+        let aware = self.informed_members.len();
         format!(
             "was removed from the cluster, and will stop once {majority} other members have confirmed the removal \
              ({aware} so far)"
@@ -112,9 +112,9 @@ impl<M: StateMachine> Replica<M> {
             && view.voters().any(|slot| slot.member == from.member && slot.incarnation == from.incarnation);
         let Role::Leaving(leaving) = &mut self.role else { return };
         if counts {
-            leaving.aware.insert(from.member);
+            leaving.informed_members.insert(from.member);
         }
-        if leaving.aware.len() >= majority {
+        if leaving.informed_members.len() >= majority {
             self.leave(out);
         }
     }

@@ -140,7 +140,7 @@ impl<M: StateMachine> Replica<M> {
             Input::Tick => self.on_tick(now, out),
             Input::Message { cluster, from, message } => self.on_message(now, cluster, from, message, out),
             Input::Submit { tag, command, urgent } => self.on_submit(tag, command, urgent, out),
-            Input::Durable { token } => self.on_durable(now, token, out),
+            Input::Durable { record_number: token } => self.on_durable(now, token, out),
             Input::Unreachable { member, incarnation } => self.on_unreachable(now, member, incarnation, out),
             Input::HandOver { to } => self.on_hand_over(now, to, out),
             Input::Mirrored { upto } => self.on_mirrored(now, upto, out),
@@ -153,13 +153,13 @@ impl<M: StateMachine> Replica<M> {
 
     /// Batches the waiting commands into entries, executes what is committed, and continues any snapshot. The shell
     /// calls this after each group of steps, before it carries out the output.
-    pub fn settle(&mut self, now: Micros, out: &mut Output) {
+    pub fn process_pending(&mut self, now: Micros, out: &mut Output) {
         self.form_batches(now, out);
-        self.settle_without_entries(now, out);
+        self.process_pending_without_entries(now, out);
     }
 
     /// Like [`Replica::settle`], but commands keep waiting, as they do while the window is full.
-    pub(crate) fn settle_without_entries(&mut self, now: Micros, out: &mut Output) {
+    pub(crate) fn process_pending_without_entries(&mut self, now: Micros, out: &mut Output) {
         self.execute(out);
         self.step_snapshot(out);
         self.measure(now);
@@ -411,7 +411,7 @@ impl<M: StateMachine> Replica<M> {
     /// The control record: what must be durable besides the log and the snapshot.
     pub fn control(&self) -> Control {
         Control {
-            founding: self.bootstrap_view.clone(),
+            bootstrap_view: self.bootstrap_view.clone(),
             config: self.paxos.as_ref().map(|node| node.durable().clone()),
         }
     }

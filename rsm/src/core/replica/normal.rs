@@ -93,7 +93,7 @@ impl<M: StateMachine> Replica<M> {
     fn has_room_for(&self, entry: &Entry) -> bool {
         let used_bytes = self.log.bytes() + entry.size_bytes();
         let room_bytes = self.settings.log_capacity_bytes;
-        let is_room_coming = self.snapshots.is_under_way() || self.log.commit() > self.snapshots.covered();
+        let is_room_coming = self.snapshots.is_under_way() || self.log.commit() > self.snapshots.covered_upto();
         used_bytes <= room_bytes / 8 * 7 || (!is_room_coming && used_bytes <= room_bytes / 32 * 29)
     }
 
@@ -125,7 +125,7 @@ impl<M: StateMachine> Replica<M> {
             }
             if in_flight == 0 {
                 // The wait for a commit starts here. The idle time before it must not count as a stall.
-                primary.moved_at = now;
+                primary.last_progress_at = now;
             }
 
             let viewstamp = Viewstamp { view, op: previous.op + commands.len() as u64 };
@@ -193,7 +193,7 @@ impl<M: StateMachine> Replica<M> {
             }
 
             let has_everything = progress.acked >= self.log.last();
-            let may_still_answer = now < progress.moved_at + progress.backoff.interval(retransmit);
+            let may_still_answer = now < progress.last_progress_at + progress.backoff.interval(retransmit);
             let fetches_snapshot = now < progress.fetches_until;
             if has_everything || may_still_answer || fetches_snapshot {
                 continue;
@@ -382,7 +382,7 @@ impl<M: StateMachine> Replica<M> {
         if verified >= progress.acked {
             // `refusals` counts mismatches that suggest that the member has lost acknowledged entries. It still has
             // these entries, so those mismatches were just late messages.
-            progress.refusals = 0;
+            progress.mismatches = 0;
         }
         if verified > progress.acked {
             progress.note_acknowledged(now, verified, last);
@@ -426,7 +426,7 @@ impl<M: StateMachine> Replica<M> {
             self.assert_may_commit(view, barrier, committed);
             self.log.commit_upto(committed);
             if let Role::Primary(primary) = &mut self.role {
-                primary.moved_at = now;
+                primary.last_progress_at = now;
             }
             self.execute(out);
         }
@@ -471,7 +471,7 @@ impl Progress {
     fn note_sent(&mut self, now: Micros, last: Viewstamp, bytes: usize) {
         if self.outstanding.is_empty() {
             // The retransmission timer starts with the first unacknowledged message.
-            self.moved_at = now;
+            self.last_progress_at = now;
         }
         self.sent = last;
         self.outstanding.push_back((last, bytes));
@@ -481,7 +481,7 @@ impl Progress {
     fn note_acknowledged(&mut self, now: Micros, verified: Viewstamp, log_end: Viewstamp) {
         self.acked = verified;
         self.lag.observe(now, verified.op, log_end.op);
-        self.moved_at = now;
+        self.last_progress_at = now;
         self.backoff.on_answered();
 
         // The logs agree up to here. This ends the search for a shared viewstamp, and the pause for a snapshot.
@@ -495,7 +495,7 @@ impl Progress {
 
     /// Treats the unacknowledged messages as lost, so that their entries are sent again.
     fn rewind(&mut self, now: Micros) {
-        self.moved_at = now;
+        self.last_progress_at = now;
         self.outstanding.clear();
         if self.acked == Viewstamp::default() {
             // Without an acknowledgement, the primary has only its last guess of where the logs agree.

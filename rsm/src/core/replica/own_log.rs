@@ -84,7 +84,7 @@ impl OwnLog {
 
     /// Whether releasing up to the newest snapshot, which ends at this op, would free space.
     pub(super) fn can_release(&self, covered_op: u64) -> bool {
-        self.skipped.is_some() || self.entries.released() < covered_op
+        self.skipped.is_some() || self.entries.released_op() < covered_op
     }
 
     pub(super) fn durable(&self) -> Viewstamp {

@@ -35,7 +35,7 @@ pub(super) struct Pace {
     /// Time until an entry is committed.
     pub(super) commits: Stopwatch,
     /// The timeout called for by the attempts since the last active primary, in µs.
-    assumed: Micros,
+    raised_timeout: Micros,
     /// Number of failed attempts since a primary last began to serve.
     failures: u32,
     /// Last failed attempt, until the shell takes it.
@@ -64,20 +64,20 @@ pub(crate) enum FailureCause {
 /// A failed attempt, for logging.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FailedAttempt {
-    pub(crate) setback: FailureCause,
+    pub(crate) cause: FailureCause,
     /// Number of failed attempts since a primary last began to serve.
     pub(crate) failures: u32,
     /// Timeout for each step of the next attempt, in µs.
     pub(crate) timeout: Micros,
     /// Duration of this member's recent flushes, in µs.
-    pub(crate) flush: Micros,
+    pub(crate) flush_duration: Micros,
 }
 
 impl Pace {
     /// The timeout for one step, in µs. It is at least `shortest`.
     pub(super) fn timeout(&self, shortest: Micros) -> Micros {
         let measured = self.flushes.estimate.max(self.commits.estimate);
-        (MARGIN * measured).max(self.assumed).min(STEP_MAX).max(shortest)
+        (MARGIN * measured).max(self.raised_timeout).min(STEP_MAX).max(shortest)
     }
 
     /// How much [`Pace::timeout`] exceeds `shortest`.
@@ -87,7 +87,7 @@ impl Pace {
 
     /// Makes the timeout at least this long until a primary is serving.
     pub(super) fn raise_timeout_to(&mut self, time: Micros) {
-        self.assumed = self.assumed.max(time);
+        self.raised_timeout = self.raised_timeout.max(time);
     }
 
     /// Records a failed attempt, and doubles the timeout, whose minimum is `shortest`.
@@ -104,7 +104,7 @@ impl Pace {
 
     /// Records that a primary has started serving. The commit of its barrier has already been measured.
     pub(super) fn note_success(&mut self) {
-        self.assumed = 0;
+        self.raised_timeout = 0;
         self.failures = 0;
     }
 
@@ -114,7 +114,7 @@ impl Pace {
         let failures = self.failures;
         let timeout = self.timeout(shortest);
         let flush = self.flushes.estimate;
-        Some(FailedAttempt { setback, failures, timeout, flush })
+        Some(FailedAttempt { cause: setback, failures, timeout, flush_duration: flush })
     }
 }
 

@@ -60,7 +60,7 @@ impl<M: StateMachine> Replica<M> {
         });
         let can_commit = up.count() >= view.majority();
         if !can_commit && let Role::Primary(primary) = &mut self.role {
-            primary.moved_at = now;
+            primary.last_progress_at = now;
         }
     }
 
@@ -75,7 +75,7 @@ impl<M: StateMachine> Replica<M> {
         let Role::Primary(primary) = &self.role else { return Health::default() };
         let waits = !primary.is_serving || self.log.last().op > self.log.commit().op;
         let explained = self.stall_timeout() - self.settings.timing.stall;
-        let stalled = if waits { now.saturating_sub(primary.moved_at + explained) } else { 0 };
+        let stalled = if waits { now.saturating_sub(primary.last_progress_at + explained) } else { 0 };
         Health {
             quorum_contact_ms: self.time_since_majority_contact(now, primary).saturating_sub(self.pause_allowance())
                 / 1000,

@@ -10,7 +10,7 @@ pub(super) struct Records {
     /// All records up to this one are durable.
     durable: RecordNumber,
     /// The record with which this run entered the last view. 0 if an earlier run entered it.
-    entered: RecordNumber,
+    view_entry_record: RecordNumber,
     /// The last control record, with its number. The number is 0 if an earlier run stored it.
     control: (Control, RecordNumber),
     /// When a record last became durable, or when this member last saw that none was waiting.
@@ -19,7 +19,7 @@ pub(super) struct Records {
 
 impl Records {
     pub(super) fn new(now: Micros, stored: Control) -> Self {
-        Records { last: 0, durable: 0, entered: 0, control: (stored, 0), flushed_at: now }
+        Records { last: 0, durable: 0, view_entry_record: 0, control: (stored, 0), flushed_at: now }
     }
 
     /// Asks for a record to be stored, and returns its number.
@@ -58,17 +58,17 @@ impl Records {
 
     /// The record that must be durable before a message of the last view is sent (S2).
     pub(super) fn entered(&self) -> RecordNumber {
-        self.entered
+        self.view_entry_record
     }
 
     /// Whether the last control record has this view, and is durable when the record [`Self::entered`] is.
     pub(super) fn entered_covers(&self, view: u64) -> bool {
         let (control, number) = &self.control;
-        *number <= self.entered && control.config.as_ref().is_some_and(|config| config.last.number == view)
+        *number <= self.view_entry_record && control.config.as_ref().is_some_and(|config| config.last.number == view)
     }
 
     pub(super) fn enter_view(&mut self, number: RecordNumber) {
-        self.entered = number;
+        self.view_entry_record = number;
     }
 
     /// Notes that no record is waiting, so the medium does not count as stalled.
@@ -86,7 +86,7 @@ impl Records {
     pub(super) fn renumber(&mut self, now: Micros) -> RecordNumber {
         let by = std::mem::take(&mut self.durable);
         self.last -= by;
-        self.entered = self.entered.saturating_sub(by);
+        self.view_entry_record = self.view_entry_record.saturating_sub(by);
         self.control.1 = self.control.1.saturating_sub(by);
         self.flushed_at = now;
         by

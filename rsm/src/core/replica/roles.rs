@@ -22,7 +22,7 @@ pub(super) enum Role {
         /// When it last asked to be listed.
         asked_at: Option<Micros>,
         /// Why the primary refused to list it.
-        refused: Option<String>,
+        rejection_reason: Option<String>,
     },
     /// The view lists this store, and another member is primary.
     Backup(Backup),
@@ -112,7 +112,7 @@ pub(super) struct Primary {
     pub(super) waiting: VecDeque<Command>,
     pub(super) heartbeat_at: Micros,
     /// When the view last made progress: a report, a fetched entry or a commit.
-    pub(super) moved_at: Micros,
+    pub(super) last_progress_at: Micros,
     /// When this member entered the view.
     pub(super) entered_at: Micros,
     /// The barrier is committed and executed.
@@ -152,7 +152,7 @@ pub(super) struct Progress {
     /// The last viewstamp that the member has acknowledged in this view.
     pub(super) acked: Viewstamp,
     /// Number of mismatches about `acked` since the member last acknowledged it.
-    pub(super) refusals: u8,
+    pub(super) mismatches: u8,
     /// The last viewstamp that was sent to it.
     pub(super) sent: Viewstamp,
     /// After a mismatch, the viewstamp from which entries were resent. Mismatches for later viewstamps are stale.
@@ -163,7 +163,7 @@ pub(super) struct Progress {
     pub(super) outstanding: VecDeque<(Viewstamp, usize)>,
     /// When the member last acknowledged new entries, or was sent entries while it had acknowledged
     /// all earlier ones.
-    pub(super) moved_at: Micros,
+    pub(super) last_progress_at: Micros,
     /// Interval after which unacknowledged entries are resent.
     pub(super) backoff: Backoff,
     pub(super) lag: Lag,
@@ -178,12 +178,12 @@ impl Progress {
     pub(super) fn new(sent: Viewstamp, now: Micros) -> Self {
         Progress {
             acked: Viewstamp::default(),
-            refusals: 0,
+            mismatches: 0,
             sent,
             probe: None,
             fetches_until: 0,
             outstanding: VecDeque::new(),
-            moved_at: now,
+            last_progress_at: now,
             backoff: Backoff::default(),
             lag: Lag::default(),
             heard_at: 0,
@@ -214,7 +214,7 @@ impl Primary {
             urgent: VecDeque::new(),
             waiting: VecDeque::new(),
             heartbeat_at: 0,
-            moved_at: now,
+            last_progress_at: now,
             entered_at: now,
             is_serving: false,
             joins: BTreeMap::new(),

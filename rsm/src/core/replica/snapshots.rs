@@ -87,7 +87,7 @@ pub(super) struct Snapshots {
     /// Whether the next part may be produced: a tick has passed since the last part, or the log is more than half full.
     is_part_due: bool,
     /// A replaced snapshot whose memory is being freed in steps.
-    shedding: Option<SnapshotImage>,
+    being_freed: Option<SnapshotImage>,
     /// The snapshot that another member is fetching, and when that member last asked. It stays available even after a
     /// newer one has replaced it.
     lent: Option<(Arc<SnapshotImage>, Micros)>,
@@ -104,7 +104,7 @@ impl Snapshots {
             wanted: Viewstamp::default(),
             no_room_since: None,
             is_part_due: false,
-            shedding: None,
+            being_freed: None,
             lent: None,
             grown_bytes: 0,
         }
@@ -115,7 +115,7 @@ impl Snapshots {
     }
 
     /// The last viewstamp that the newest snapshot covers.
-    pub(super) fn covered(&self) -> Viewstamp {
+    pub(super) fn covered_upto(&self) -> Viewstamp {
         self.newest.as_ref().map_or(Viewstamp::default(), |image| image.viewstamp)
     }
 
@@ -177,14 +177,14 @@ impl Snapshots {
     /// Lets go of an image. Its memory is freed in steps if nothing else uses it.
     fn free_when_unused(&mut self, image: Option<Arc<SnapshotImage>>) {
         if let Some(image) = image.and_then(Arc::into_inner) {
-            self.shedding = Some(image);
+            self.being_freed = Some(image);
         }
     }
 
-    fn shed(&mut self) {
-        if let Some(image) = &mut self.shedding {
-            image.shed(SNAPSHOT_FREE_MAX_BYTES);
-            self.shedding.take_if(|image| image.size_bytes() == 0);
+    fn free_replaced(&mut self) {
+        if let Some(image) = &mut self.being_freed {
+            image.free_tail(SNAPSHOT_FREE_MAX_BYTES);
+            self.being_freed.take_if(|image| image.size_bytes() == 0);
         }
     }
 
@@ -201,7 +201,7 @@ impl Snapshots {
     #[cfg(any(test, feature = "model"))]
     pub(super) fn forget_time(&mut self, by: RecordNumber) {
         self.lent = None;
-        self.shedding = None;
+        self.being_freed = None;
         if let Some(PendingSnapshot::Making { record_number, .. } | PendingSnapshot::Storing { record_number, .. }) =
             &mut self.under_way
         {
@@ -214,7 +214,7 @@ impl<M: StateMachine> Replica<M> {
     /// Performs the next step of taking a snapshot and of freeing memory.
     pub(super) fn step_snapshot(&mut self, out: &mut Output) {
         self.log.drop_released(RELEASED_MAX_COMMANDS);
-        self.snapshots.shed();
+        self.snapshots.free_replaced();
         let is_turn = std::mem::take(&mut self.snapshots.is_part_due);
         match &self.snapshots.under_way {
             None if self.is_snapshot_due() => self.begin_snapshot(out),
@@ -259,7 +259,7 @@ impl<M: StateMachine> Replica<M> {
     /// Whether a snapshot is possible and needed. See "When a snapshot is taken" in the module documentation.
     pub(super) fn is_snapshot_due(&self) -> bool {
         let Snapshots { newest, wanted, grown_bytes, .. } = &self.snapshots;
-        let covered = self.snapshots.covered();
+        let covered = self.snapshots.covered_upto();
         let size = newest.as_ref().map_or(0, |image| usize::try_from(image.size_bytes()).unwrap_or(usize::MAX));
         // A marker stands for a state of unknown size, so the log is kept for as long as possible.
         let size = if self.state.is_external() { usize::MAX } else { size };
@@ -316,7 +316,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
 
-        let previous = self.snapshots.covered().op;
+        let previous = self.snapshots.covered_upto().op;
         // A member that is fetching the lent snapshot needs the entries after it, so they are released only if space is
         // short.
         let lent = self.snapshots.lent.as_ref().map_or(u64::MAX, |(image, _)| image.viewstamp.op);
@@ -331,7 +331,7 @@ impl<M: StateMachine> Replica<M> {
             self.snapshots.under_way = None;
             self.state.machine_mut().abandon_snapshot();
             if self.is_witness() {
-                self.state.set_dropped(self.snapshots.covered());
+                self.state.set_dropped(self.snapshots.covered_upto());
             }
             self.snapshots.wanted = self.snapshots.wanted.max(viewstamp);
             self.snapshots.no_room_since = Some(now);

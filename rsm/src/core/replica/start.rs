@@ -44,12 +44,12 @@ impl<M: StateMachine> Replica<M> {
     ) -> Result<Self, String> {
         let StoredState { identity, control, snapshot, skipped, entries, dead_bytes } = stored;
         if let Some(config) = &control.config {
-            refuse_another_cluster(&settings.founding, &config.last)?;
+            reject_another_cluster(&settings.bootstrap, &config.last)?;
         }
         let mut executed = Viewstamp::default();
-        let kind = settings.founding.kind_of(identity.member);
+        let kind = settings.bootstrap.kind_of(identity.member);
         if let Some(view) = control.config.as_ref().map(|config| &config.last) {
-            refuse_another_kind(view, identity, kind)?;
+            reject_another_kind(view, identity, kind)?;
         }
         if let Some(image) = &snapshot {
             // A witness keeps the snapshot only for others (S13).
@@ -68,8 +68,8 @@ impl<M: StateMachine> Replica<M> {
             identity,
             kind,
             random: Random::new(seed),
-            role: Role::Outsider { asked_at: None, refused: None },
-            bootstrap_view: control.founding,
+            role: Role::Outsider { asked_at: None, rejection_reason: None },
+            bootstrap_view: control.bootstrap_view,
             may_bootstrap: true,
             bootstrap_deferred: None,
             paxos: control.config.map(|config| paxos::Node::new(identity.member.0, identity.incarnation.0, config)),
@@ -122,7 +122,7 @@ impl<M: StateMachine> Replica<M> {
 
 /// Rejects a store from a cluster with a different name (S10). Clusters with the same name have different ids, which
 /// members compare when they connect. The configured member list is not compared, because the view may be newer.
-fn refuse_another_cluster(configured: &Bootstrap, view: &View) -> Result<(), String> {
+fn reject_another_cluster(configured: &Bootstrap, view: &View) -> Result<(), String> {
     if !view.cluster.matches_name(&configured.name) {
         return Err(format!(
             "the data directory belongs to a different cluster, not '{}'; check the cluster name and --data-dir",
@@ -133,7 +133,7 @@ fn refuse_another_cluster(configured: &Bootstrap, view: &View) -> Result<(), Str
 }
 
 /// Refuses to start a witness with a replica's store, or a replica with a witness's store.
-fn refuse_another_kind(view: &View, own: Identity, configured: Kind) -> Result<(), String> {
+fn reject_another_kind(view: &View, own: Identity, configured: Kind) -> Result<(), String> {
     match view.slot(own.member) {
         Some(slot) if slot.incarnation == own.incarnation && slot.kind != configured => {
             let listed = slot.kind;

@@ -78,7 +78,7 @@ impl<M: StateMachine> Replica<M> {
     fn waits_for(&self) -> Option<String> {
         match &self.role {
             Role::Bootstrapping(bootstrap) => Some(self.bootstrap_wait_reason(bootstrap)),
-            Role::Outsider { refused, .. } => Some(match refused {
+            Role::Outsider { rejection_reason: refused, .. } => Some(match refused {
                 Some(reason) => format!("waiting to join: {reason}"),
                 None => {
                     "the data directory is new; waiting for the primary to accept this member. If at least half of \

@@ -87,7 +87,7 @@ impl<M: StateMachine> Replica<M> {
         // stalled.
         let is_first_report = primary.reports.insert(from, last).is_none();
         if is_first_report {
-            primary.moved_at = now;
+            primary.last_progress_at = now;
         }
         self.choose_a_log(now, out);
     }
@@ -207,7 +207,7 @@ impl<M: StateMachine> Replica<M> {
             // Only added entries count as progress and update `moved_at`. If this log has no room for more, this
             // primary stalls and steps down, so that another member can start a view.
             if let Role::Primary(primary) = &mut self.role {
-                primary.moved_at = now;
+                primary.last_progress_at = now;
             }
             self.fetch(now, from, target, reached, out);
         }
@@ -236,7 +236,7 @@ impl<M: StateMachine> Replica<M> {
         let others = self.others();
         let Role::Primary(primary) = &mut self.role else { return };
         primary.phase = Phase::Started { barrier };
-        primary.moved_at = now;
+        primary.last_progress_at = now;
         for member in others {
             // Assume that the member's log matches this one up to its last entry. If not, a mismatch will correct that.
             let guess = primary.reports.get(&member).copied().unwrap_or(previous);

@@ -133,7 +133,7 @@ impl<M: StateMachine> Replica<M> {
                 let is_reachable = changed <= value.number.abs_diff(own.number);
                 own.cluster == value.cluster && is_reachable
             }
-            None => value.cluster.matches_name(&self.settings.founding.name),
+            None => value.cluster.matches_name(&self.settings.bootstrap.name),
         };
         let was_member = self.view().is_some_and(|own| own.lists(from.member, from.incarnation));
         let is_member = value.lists(from.member, from.incarnation);
@@ -170,7 +170,7 @@ impl<M: StateMachine> Replica<M> {
             return match (was_listed_in, &self.role) {
                 (Some(former), _) => self.begin_leaving(now, former, out),
                 (None, Role::Leaving(_)) => self.leave(out),
-                (None, _) => self.role = Role::Outsider { asked_at: None, refused: None },
+                (None, _) => self.role = Role::Outsider { asked_at: None, rejection_reason: None },
             };
         }
         self.listed_in = Some(view.number);

@@ -113,7 +113,7 @@ impl<M: StateMachine> Replica<M> {
         if !matches!(self.role, Role::Primary(_)) {
             return;
         }
-        if self.snapshots.covered().op <= above {
+        if self.snapshots.covered_upto().op <= above {
             self.request_snapshot(); // The witness asks again.
             return;
         }

@@ -32,7 +32,8 @@ impl MirrorWait {
     ) -> (MirrorWait, Repair) {
         let recovered =
             StoredState { identity, control, snapshot: None, skipped: None, entries: Vec::new(), dead_bytes: 0 };
-        let search = Repair::new(Damaged { recovered, ops: "all".into(), last_lost: u64::MAX }, configured, timing);
+        let search =
+            Repair::new(Damaged { recovered, lost_ops: "all".into(), last_lost_op: u64::MAX }, configured, timing);
         (MirrorWait { deadline: now + MIRROR_TIMEOUT, is_overdue: false, is_refused: false }, search)
     }
 

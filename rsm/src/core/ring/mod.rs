@@ -106,7 +106,7 @@ pub struct RingMessage {
 #[derive(Debug, Default)]
 pub struct RingOutput {
     /// The new mirror record, if it changes.
-    pub guard: Option<Option<Mirror>>,
+    pub mirror: Option<Option<Mirror>>,
     /// The new bound, if it changes. `Some(None)` means that the member works without a mirror.
     pub bound: Option<Option<Viewstamp>>,
     /// Messages with their receivers.
@@ -123,7 +123,7 @@ pub struct RingMember {
     mirror: Option<Mirror>,
     bound: Viewstamp,
     /// The member has acknowledged nothing above this viewstamp.
-    promised: Viewstamp,
+    max_acknowledgeable: Viewstamp,
     stored: Viewstamp,
     /// Replicas of the view that can be mirrors, with their incarnations. Empty if this member is
     /// not one of them.
@@ -134,7 +134,7 @@ pub struct RingMember {
     /// The neighbours in the ring, and when each was last heard or became a neighbour.
     neighbours: BTreeMap<MemberId, Micros>,
     /// Members that this one has removed from the ring, and until when they cannot return.
-    removed: BTreeMap<MemberId, Micros>,
+    removed_until: BTreeMap<MemberId, Micros>,
     /// Since when the member has been waiting for its mirror.
     waits_since: Option<Micros>,
     sent_at: Micros,
@@ -151,14 +151,14 @@ impl RingMember {
             timing,
             mirror,
             bound: Viewstamp::default(),
-            promised: last,
+            max_acknowledgeable: last,
             stored: last,
             eligible: BTreeMap::new(),
             primary: me.member,
             ring,
             ring_since: 0,
             neighbours: BTreeMap::new(),
-            removed: BTreeMap::new(),
+            removed_until: BTreeMap::new(),
             waits_since: None,
             sent_at: 0,
         }
@@ -296,12 +296,12 @@ impl RingMember {
             return;
         }
         if self.mirror != Some(from) {
-            if stored < self.promised {
+            if stored < self.max_acknowledgeable {
                 return;
             }
             self.mirror = Some(from);
             self.bound = Viewstamp::default();
-            out.guard = Some(self.mirror);
+            out.mirror = Some(self.mirror);
         }
         if stored > self.bound {
             self.bound = stored;
@@ -315,7 +315,7 @@ impl RingMember {
     /// Removes the mirror record and the bound, because no other member can be the mirror.
     fn drop_mirror(&mut self, out: &mut RingOutput) {
         if self.mirror.take().is_some() {
-            out.guard = Some(None);
+            out.mirror = Some(None);
             out.bound = Some(None);
             self.note_acknowledgeable();
             self.waits_since = None;
@@ -325,7 +325,7 @@ impl RingMember {
     /// Notes what the replica may acknowledge in its next step.
     fn note_acknowledgeable(&mut self) {
         let may = if self.mirror.is_some() { self.stored.min(self.bound) } else { self.stored };
-        self.promised = self.promised.max(may);
+        self.max_acknowledgeable = self.max_acknowledgeable.max(may);
     }
 
     fn note_waiting(&mut self, now: Micros) {
@@ -349,7 +349,7 @@ impl RingMember {
         if member == self.primary || !self.ring.contains(member) {
             return;
         }
-        self.removed.insert(member, now + REJOIN_DELAY * self.timing.suspect);
+        self.removed_until.insert(member, now + REJOIN_DELAY * self.timing.suspect);
         self.waits_since = self.waits_since.map(|_| now); // The next mirror gets its own time.
         self.install(now, self.ring.without(member, self.me.member), out);
     }
@@ -357,7 +357,7 @@ impl RingMember {
     /// Adds a member to the ring if it would be this one's mirror and has caught up.
     fn admit(&mut self, now: Micros, from: MemberId, stored: Viewstamp, out: &mut RingOutput) {
         let is_close = stored.view == self.ring.view && stored.op.saturating_add(LAG_MAX_OPS) >= self.stored.op;
-        let was_removed = self.removed.get(&from).is_some_and(|until| now < *until);
+        let was_removed = self.removed_until.get(&from).is_some_and(|until| now < *until);
         let me = self.me.member;
         if !self.ring.contains(me) || self.ring.contains(from) || !is_close || was_removed {
             return;

@@ -39,7 +39,7 @@ pub(crate) struct PeerClock {
     /// The time in its last frame, or 0.
     last_us: AtomicU64,
     /// When that time arrived, to within [`MEASURE_INTERVAL_US`].
-    last_arrived: Mutex<Option<Instant>>,
+    last_arrived_at: Mutex<Option<Instant>>,
     measurement: Mutex<Option<Measurement>>,
     /// The lowest and highest times sent on the link's current connection. The local clock can step backwards.
     sent_us: Mutex<Option<(u64, u64)>>,
@@ -49,7 +49,7 @@ pub(crate) struct PeerClock {
 struct Measurement {
     time_us: u64,
     round_trip_us: u64,
-    arrived: Instant,
+    arrived_at: Instant,
 }
 
 /// The trailer of a message's frame.
@@ -93,23 +93,23 @@ impl PeerClock {
         self.last_us.store(time_us, Ordering::Release);
         if before_us / MEASURE_INTERVAL_US != time_us / MEASURE_INTERVAL_US {
             let arrived = Instant::now();
-            *self.last_arrived.lock() = Some(arrived);
+            *self.last_arrived_at.lock() = Some(arrived);
             let round_trip_us = wall_clock_us().checked_sub(echo_us);
             *self.measurement.lock() = round_trip_us
                 .filter(|round_trip_us| *round_trip_us <= ROUND_TRIP_MAX_US)
-                .map(|round_trip_us| Measurement { time_us, round_trip_us, arrived });
+                .map(|round_trip_us| Measurement { time_us, round_trip_us, arrived_at: arrived });
         }
     }
 
     /// Its last reported time, preceded by that reading's age.
     fn reading(&self) -> Option<(Duration, u64)> {
-        let arrived = (*self.last_arrived.lock())?;
+        let arrived = (*self.last_arrived_at.lock())?;
         Some((arrived.elapsed(), self.last_us.load(Ordering::Relaxed)))
     }
 
     /// How far this clock is ahead of the local one, or `None` without a recent measurement.
     fn offset(&self) -> Option<Offset> {
-        let Measurement { time_us, round_trip_us, arrived } = (*self.measurement.lock())?;
+        let Measurement { time_us, round_trip_us, arrived_at: arrived } = (*self.measurement.lock())?;
         // The local clock is read between two readings of the age, so a pause in this thread only widens the bounds.
         let age_before = arrived.elapsed();
         let own_us = wall_clock_us();

@@ -54,17 +54,17 @@ pub(crate) struct Incoming {
     newest: Mutex<BTreeMap<(MemberId, Incarnation), u64>>,
     /// Number of connections so far. It distinguishes a new connection from an old one that closes late.
     count: AtomicU64,
-    broken: AtomicU64,
+    protocol_errors: AtomicU64,
 }
 
 impl Incoming {
     pub(crate) fn new(context: Arc<LinkContext>) -> Self {
-        Incoming { context, newest: Mutex::default(), count: AtomicU64::new(0), broken: AtomicU64::new(0) }
+        Incoming { context, newest: Mutex::default(), count: AtomicU64::new(0), protocol_errors: AtomicU64::new(0) }
     }
 
     /// Number of connections that were closed because of invalid messages.
     pub(crate) fn protocol_error_count(&self) -> u64 {
-        self.broken.load(Ordering::Relaxed)
+        self.protocol_errors.load(Ordering::Relaxed)
     }
 
     /// Whether this store's process is connected.
@@ -136,7 +136,7 @@ impl Incoming {
         let result = self.deliver_all(connection, from).await;
         let was_newest = self.unregister(from, number) && from.incarnation != Incarnation::NONE;
         match &result {
-            Err(_) => drop(self.broken.fetch_add(1, Ordering::Relaxed)),
+            Err(_) => drop(self.protocol_errors.fetch_add(1, Ordering::Relaxed)),
             // If the member has a newer connection, it means nothing that this one closed.
             Ok(()) if was_newest && !self.context.break_points.is_armed(BreakPoint::Partition) => {
                 self.context.inbox.request(Request::Unreachable(from.member, Some(from.incarnation)));
@@ -195,7 +195,7 @@ impl Incoming {
                 Err(error) if is_gone(cause(&error)) => return Ok(()),
                 Err(error) => return Err(invalid_message_error(from.member, &error)),
             };
-            request.execute(Calls { context: &self.context, from, lent: &lent }.serve()).await;
+            request.execute(Calls { context: &self.context, from, outgoing_copy: &lent }.serve()).await;
         }
         Ok(())
     }
@@ -239,7 +239,7 @@ impl Handle {
 struct Calls<'a> {
     context: &'a LinkContext,
     from: Identity,
-    lent: &'a OutgoingCopy,
+    outgoing_copy: &'a OutgoingCopy,
 }
 
 impl MemberService for Calls<'_> {
@@ -251,7 +251,7 @@ impl MemberService for Calls<'_> {
 
     async fn copy(self, _: context::Context, request: CopyRequest) -> CopyAnswer {
         let CopyRequest::Begin(memory) = request else {
-            let lent = self.lent.lock();
+            let lent = self.outgoing_copy.lock();
             return lent.as_ref().map_or(CopyAnswer::Later, |copy| copy.piece(request));
         };
         let (reply, answer) = oneshot::channel();
@@ -259,7 +259,7 @@ impl MemberService for Calls<'_> {
             return CopyAnswer::Later;
         }
         match answer.await {
-            Ok(Ok(copy)) => self.lent.lock().insert(copy).begun(),
+            Ok(Ok(copy)) => self.outgoing_copy.lock().insert(copy).describe(),
             Ok(Err(reason)) => CopyAnswer::Refused(reason),
             Err(_) => CopyAnswer::Later,
         }

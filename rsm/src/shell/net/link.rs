@@ -104,7 +104,7 @@ pub(crate) struct Links {
     outboxes: Vec<(MemberId, Arc<Outbox>)>,
     spawn: Spawn,
     /// The last view whose members have links.
-    followed: u64,
+    followed_view: u64,
     /// This member's address in its configuration.
     own_address: Option<Endpoint>,
 }
@@ -119,18 +119,18 @@ pub(crate) struct Link {
     /// The last attempt that the member answered.
     answered_attempt: usize,
     /// Number of consecutive addresses at which no process was listening.
-    refused: usize,
+    refused_count: usize,
     dial_timeout: Duration,
     /// Timeout for the messages on the current connection.
     send_timeout: Duration,
     outbox: Arc<Outbox>,
-    refused_reported: Option<Instant>,
+    refusal_logged_at: Option<Instant>,
     /// The problem that was last logged for each address.
     last_problems: BTreeMap<Endpoint, String>,
 }
 
 /// Why a connection ended.
-enum Broken {
+enum CloseReason {
     /// The other side closed it or its process died.
     ByPeer,
     /// This member closed it.
@@ -138,12 +138,12 @@ enum Broken {
     /// This member closed it, because the other one now answers at its listed address.
     FormerAddress,
     /// This member is stopping.
-    Ended,
+    Stopping,
 }
 
 impl Links {
     pub(crate) fn new(context: Arc<LinkContext>, spawn: Spawn) -> Self {
-        Links { context, outboxes: Vec::new(), spawn, followed: 0, own_address: None }
+        Links { context, outboxes: Vec::new(), spawn, followed_view: 0, own_address: None }
     }
 
     /// Adds an address for a member, and starts a link to it unless it is this member or already has one.
@@ -161,25 +161,26 @@ impl Links {
             peer,
             attempt: 0,
             answered_attempt: 0,
-            refused: 0,
+            refused_count: 0,
             dial_timeout: DIAL_TIMEOUT_MIN,
             send_timeout: SEND_TIMEOUT_MIN,
             outbox,
-            refused_reported: None,
+            refusal_logged_at: None,
             last_problems: BTreeMap::new(),
         });
     }
 
     /// Adds the members of a view.
     pub(crate) fn follow(&mut self, view: &View) {
-        if view.number <= self.followed {
+        if view.number <= self.followed_view {
             return;
         }
         let me = self.context.identity().member;
-        if self.followed == 0 && self.own_address.as_ref().is_some_and(|own| view.has_moved(me, &own.to_string())) {
+        if self.followed_view == 0 && self.own_address.as_ref().is_some_and(|own| view.has_moved(me, &own.to_string()))
+        {
             self.context.peers.presume_moved();
         }
-        self.followed = view.number;
+        self.followed_view = view.number;
         for slot in view.slots.iter().filter(|slot| slot.member != me) {
             match slot.address.parse() {
                 Ok(endpoint) => self.add(slot.member, endpoint),
@@ -260,13 +261,13 @@ impl Link {
                     let since = Instant::now();
                     let broken = self.use_connection(connection, &endpoint, incarnation).await;
                     match broken {
-                        Broken::Ended => return,
-                        Broken::ByPeer => {
+                        CloseReason::Stopping => return,
+                        CloseReason::ByPeer => {
                             tracing::info!(to = %self.to, "the connection broke");
                             self.report_unreachable();
                         }
-                        Broken::ByUs(why) => tracing::info!(to = %self.to, reason = why, "connection closed"),
-                        Broken::FormerAddress => {
+                        CloseReason::ByUs(why) => tracing::info!(to = %self.to, reason = why, "connection closed"),
+                        CloseReason::FormerAddress => {
                             tracing::info!(to = %self.to, %endpoint, "disconnecting from a member's old address");
                             self.attempt += 1;
                         }
@@ -304,15 +305,15 @@ impl Link {
         connection: wire::Connection,
         endpoint: &Endpoint,
         incarnation: Incarnation,
-    ) -> Broken {
+    ) -> CloseReason {
         self.peer.set_connection(Some(endpoint.clone()));
         self.outbox.drop_heartbeats();
         let outdated = self.context.revisions.wait_until_outdated(connection.revision());
         let broken = tokio::select! {
             broken = self.serve(connection, incarnation) => broken,
-            () = outdated => Broken::ByUs("the member's version is too old"),
-            () = self.peer.reconnect.notified() => Broken::ByUs("the wait for the mirror has ended"),
-            () = Box::pin(self.until_superseded(endpoint)) => Broken::FormerAddress,
+            () = outdated => CloseReason::ByUs("the member's version is too old"),
+            () = self.peer.reconnect.notified() => CloseReason::ByUs("the wait for the mirror has ended"),
+            () = Box::pin(self.until_superseded(endpoint)) => CloseReason::FormerAddress,
         };
         self.outbox.disconnect();
         self.context.clocks.of(self.to).forget_sent();
@@ -373,7 +374,7 @@ impl Link {
                     return Err(problem);
                 }
                 tracing::info!(to = %self.to, %endpoint, "connected");
-                self.refused = 0;
+                self.refused_count = 0;
                 self.dial_timeout = began.elapsed().clamp(DIAL_TIMEOUT_MIN, TIMEOUT_MAX);
                 self.send_timeout = (2 * began.elapsed()).clamp(SEND_TIMEOUT_MIN, TIMEOUT_MAX);
                 self.last_problems.clear();
@@ -389,9 +390,9 @@ impl Link {
                 if matches!(error, DialError::Timeout(_)) {
                     self.dial_timeout = TIMEOUT_MAX.min(2 * self.dial_timeout);
                 }
-                self.refused = if error.is_connection_refused() { self.refused + 1 } else { 0 };
+                self.refused_count = if error.is_connection_refused() { self.refused_count + 1 } else { 0 };
                 // One of several addresses may be stale, so the process is gone only if none of them answers.
-                if self.refused >= address_count {
+                if self.refused_count >= address_count {
                     self.report_refused();
                 }
                 Err(error.to_string())
@@ -400,7 +401,7 @@ impl Link {
     }
 
     /// Sends messages until the connection closes. They must all come from the incarnation that it was opened for.
-    async fn serve(&self, connection: wire::Connection, incarnation: Incarnation) -> Broken {
+    async fn serve(&self, connection: wire::Connection, incarnation: Incarnation) -> CloseReason {
         if let Err(error) = connection.limit_unacknowledged(self.send_timeout) {
             tracing::warn!(
                 %error,
@@ -409,18 +410,18 @@ impl Link {
         }
         match self.outbox.stream(connection, incarnation, self.context.clocks.of(self.to)).await {
             StreamEnd::Broken(error) if error.kind() == ErrorKind::TimedOut => {
-                Broken::ByUs("the member did not read messages in time")
+                CloseReason::ByUs("the member did not read messages in time")
             }
-            StreamEnd::Broken(_) => Broken::ByPeer,
-            StreamEnd::OtherIncarnation => Broken::ByUs(NEW_INCARNATION),
-            StreamEnd::Ended => Broken::Ended,
+            StreamEnd::Broken(_) => CloseReason::ByPeer,
+            StreamEnd::OtherIncarnation => CloseReason::ByUs(NEW_INCARNATION),
+            StreamEnd::Stopping => CloseReason::Stopping,
         }
     }
 
     fn report_refused(&mut self) {
         let now = Instant::now();
-        if self.refused_reported.is_none_or(|last| now - last >= REFUSED_REPORT_INTERVAL) {
-            self.refused_reported = Some(now);
+        if self.refusal_logged_at.is_none_or(|last| now - last >= REFUSED_REPORT_INTERVAL) {
+            self.refusal_logged_at = Some(now);
             self.report_unreachable();
         }
     }

@@ -68,7 +68,7 @@ pub(crate) enum StreamEnd {
     /// A message belongs to a later incarnation of this member than the connection.
     OtherIncarnation,
     /// This member is stopping.
-    Ended,
+    Stopping,
 }
 
 impl Outbox {
@@ -160,7 +160,7 @@ impl State {
     /// also closes its connection.
     fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<StreamEnd> {
         // Only the last lines put the stream back, so every earlier return drops it.
-        let Some(mut stream) = self.stream.take() else { return Poll::Ready(StreamEnd::Ended) };
+        let Some(mut stream) = self.stream.take() else { return Poll::Ready(StreamEnd::Stopping) };
         loop {
             // The next batch waits until the previous one is written, so that the frame buffer stays small.
             let written = stream.poll_write(cx);
@@ -179,7 +179,7 @@ impl State {
             }
             if stream.frames.is_empty() && self.waiting.is_empty() {
                 if self.has_ended {
-                    return Poll::Ready(StreamEnd::Ended);
+                    return Poll::Ready(StreamEnd::Stopping);
                 }
                 break;
             }

@@ -54,7 +54,7 @@ struct Location {
     /// The address of the link's open connection.
     connected_to: Option<Endpoint>,
     /// The store that receives the messages on that connection, once it has shown that.
-    reached: Option<Incarnation>,
+    reached_store: Option<Incarnation>,
 }
 
 impl Location {
@@ -120,7 +120,7 @@ impl Peers {
         let location = peer.location.lock();
         let is_new = location.listed.as_ref().is_some_and(|(_, listed)| *listed != store.incarnation);
         let is_link_current = location.connected_to.as_ref().is_some_and(|at| location.instead_of(at).is_none());
-        is_new && !(is_link_current && location.reached == Some(store.incarnation))
+        is_new && !(is_link_current && location.reached_store == Some(store.incarnation))
     }
 
     /// All addresses of all members.
@@ -163,7 +163,7 @@ impl Peer {
     pub(crate) fn set_connection(&self, endpoint: Option<Endpoint>) {
         let mut location = self.location.lock();
         location.connected_to = endpoint;
-        location.reached = None;
+        location.reached_store = None;
     }
 
     /// Records that this store is receiving the messages on the link's connection.
@@ -172,7 +172,7 @@ impl Peer {
         if location.connected_to.is_none() {
             return;
         }
-        location.reached = Some(store);
+        location.reached_store = Some(store);
         let is_listed = location.listed.as_ref().is_some_and(|(_, listed)| *listed == store);
         if is_listed && location.last_seen_at != location.connected_to {
             location.last_seen_at = location.connected_to.clone();

@@ -7,20 +7,20 @@ use crate::{Message, RecordNumber, Viewstamp};
 
 /// What the break points need to remember.
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct BreakPointState {
     /// The last op when an armed break point was first seen.
-    armed_at: Option<u64>,
+    armed_at_op: Option<u64>,
     /// The last entry that was appended.
     pub(super) last: Viewstamp,
     /// Control records that are not durable yet, each with its view.
     pub(super) entering: Vec<(RecordNumber, u64)>,
-    entered: u64,
+    entered_view: u64,
     proposed: Option<u64>,
 }
 
-impl Watch {
+impl BreakPointState {
     pub(super) fn new(entered: u64, last: Viewstamp) -> Self {
-        Watch { entered, last, ..Watch::default() }
+        BreakPointState { entered_view: entered, last, ..BreakPointState::default() }
     }
 }
 
@@ -28,8 +28,8 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// Entries after the current end of the log count as appended after arming.
     pub(super) fn watch_arming(&mut self) {
         let armed = self.break_points.may_die();
-        let watch = &mut self.state.watch;
-        watch.armed_at = armed.then(|| watch.armed_at.unwrap_or(watch.last.op));
+        let watch = &mut self.state.break_point_state;
+        watch.armed_at_op = armed.then(|| watch.armed_at_op.unwrap_or(watch.last.op));
     }
 
     pub(super) fn watch_stuck(&self) {
@@ -40,7 +40,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     pub(super) fn watch_incoming(&mut self, message: &Message) {
         self.watch_arming();
-        if let (Message::Ack { verified, .. }, Some(op)) = (message, self.state.watch.armed_at)
+        if let (Message::Ack { verified, .. }, Some(op)) = (message, self.state.break_point_state.armed_at_op)
             && verified.op > op
         {
             self.break_points.abort_if_armed(BreakPoint::AfterFirstAck);
@@ -49,7 +49,9 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     pub(super) fn watch_outgoing(&self, message: &Message) {
         match message {
-            Message::Ack { verified, .. } if self.state.watch.armed_at.is_some_and(|op| verified.op > op) => {
+            Message::Ack { verified, .. }
+                if self.state.break_point_state.armed_at_op.is_some_and(|op| verified.op > op) =>
+            {
                 self.break_points.abort_if_armed(BreakPoint::BeforeAck);
             }
             Message::Paxos(paxos::Message::Accept { .. }) => {
@@ -62,8 +64,12 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// Called before the message is sent, and before the records of the same step are stored.
     pub(super) fn watch_proposal(&mut self, message: &Message) {
         match message {
-            Message::Paxos(paxos::Message::Accept { instance, .. }) => self.state.watch.proposed = Some(*instance),
-            Message::Paxos(paxos::Message::Decided { value }) if self.state.watch.proposed == Some(value.number) => {
+            Message::Paxos(paxos::Message::Accept { instance, .. }) => {
+                self.state.break_point_state.proposed = Some(*instance)
+            }
+            Message::Paxos(paxos::Message::Decided { value })
+                if self.state.break_point_state.proposed == Some(value.number) =>
+            {
                 self.break_points.abort_if_armed(BreakPoint::BetweenAcceptAndDecide);
             }
             _ => {}
@@ -71,11 +77,11 @@ impl<S: RecordStore> ReplicaThread<S> {
     }
 
     pub(super) fn watch_durable(&mut self, token: RecordNumber) {
-        let watch = &mut self.state.watch;
+        let watch = &mut self.state.break_point_state;
         let entered = watch.entering.iter().filter(|(record, _)| *record <= token).map(|(_, view)| *view).max();
         watch.entering.retain(|(record, _)| *record > token);
-        if entered > Some(watch.entered) {
-            watch.entered = entered.unwrap_or_default();
+        if entered > Some(watch.entered_view) {
+            watch.entered_view = entered.unwrap_or_default();
             self.break_points.abort_if_armed(BreakPoint::OnEnterView);
         }
     }

@@ -21,7 +21,7 @@ use crossbeam_channel::{Receiver, TryRecvError};
 use tokio::sync::{oneshot, watch};
 use tracing::Span;
 
-use self::break_points::Watch;
+use self::break_points::BreakPointState;
 use super::any_application::AnyApplication;
 use super::blocking::BlockingFlushes;
 use super::break_point::BreakPoints;
@@ -97,7 +97,7 @@ pub(super) struct ThreadState {
     waiters: Waiters,
     held: HeldMessages,
     /// The number of the last record.
-    given: RecordNumber,
+    last_record: RecordNumber,
     /// The last record that the replica knows to be durable.
     durable: RecordNumber,
     next_tick: Micros,
@@ -120,7 +120,7 @@ pub(super) struct ThreadState {
     snapshot_timer: SnapshotTimer,
     /// Callers waiting for a snapshot, each with the entry that it must include.
     snapshot_waiters: Vec<(Viewstamp, oneshot::Sender<Arc<SnapshotImage>>)>,
-    watch: Watch,
+    break_point_state: BreakPointState,
 }
 
 /// Messages waiting for records.
@@ -146,7 +146,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
         let span = tracing::info_span!(parent: None, "replica", view);
         if view > 0 {
-            span.in_scope(|| tracing::info!(op = self.state.watch.last.op, "entered the view"));
+            span.in_scope(|| tracing::info!(op = self.state.break_point_state.last.op, "entered the view"));
         }
         self.state.span = Some((view, span.clone()));
         span
@@ -169,7 +169,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         self.inbox.counts.begin_round(now);
         for _ in 0..ROUND_MAX_REQUESTS {
             match self.requests.try_recv() {
-                Ok(request) => self.take(request),
+                Ok(request) => self.handle_request(request),
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => return false,
             }
@@ -202,7 +202,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     /// Runs a round with this request only.
     pub(super) fn round_for(&mut self, request: Request) {
-        self.take(request);
+        self.handle_request(request);
         // The result is not needed: if the member has to stop, the replica thread learns it from
         // the inbox.
         self.finish_round();
@@ -215,7 +215,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.step(Input::Damaged { damage });
         }
         let ending = self.inbox.ending();
-        let goes_on = ending != Ending::Abrupt && self.settle();
+        let goes_on = ending != Ending::Abrupt && self.run_until_idle();
         self.hand_out_snapshot();
         goes_on && ending == Ending::Running
     }
@@ -228,7 +228,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     }
 
     /// Handles a request.
-    fn take(&mut self, request: Request) {
+    fn handle_request(&mut self, request: Request) {
         self.inbox.on_dequeued(&request);
         match request {
             Request::Message { from, message: Message::Ring(message), .. } => self.on_ring_message(from, message),
@@ -247,7 +247,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             Request::SubmitAll { commands, reply } => {
                 self.watch_arming();
                 self.submit_own_command();
-                let first = self.state.waiters.all(commands.len(), reply);
+                let first = self.state.waiters.add_all(commands.len(), reply);
                 for (tag, command) in (first..).zip(commands) {
                     self.step(Input::Submit { tag, command, urgent: false });
                 }
@@ -259,7 +259,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             Request::HandOver(to) => self.step(Input::HandOver { to }),
             Request::Promote(member, reply) => self.on_promote(member, reply),
             Request::Change(change, reply) => {
-                let tag = self.state.waiters.change(reply);
+                let tag = self.state.waiters.add_change(reply);
                 self.step(Input::Change { tag, change });
             }
             Request::Visit(visit) => {
@@ -317,7 +317,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         for (to, message) in self.state.held.release(token) {
             self.send(to, message);
         }
-        self.step(Input::Durable { token });
+        self.step(Input::Durable { record_number: token });
     }
 
     pub(super) fn step(&mut self, input: Input) {
@@ -325,9 +325,9 @@ impl<S: RecordStore> ReplicaThread<S> {
     }
 
     /// Settles the replica and carries out the round's output. Returns `false` if the member cannot continue.
-    fn settle(&mut self) -> bool {
+    fn run_until_idle(&mut self) -> bool {
         loop {
-            self.settle_replica(self.clock.now());
+            self.process_pending(self.clock.now());
             let output = std::mem::take(&mut self.state.output);
             let durable = self.state.durable;
             if !self.carry_out(output) {
@@ -346,13 +346,13 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     /// Lets the replica form entries and execute commits. Under load, it forms no entry while commands are
     /// accumulating; see [`BATCH_DELAY_MAX`].
-    fn settle_replica(&mut self, now: Micros) {
+    fn process_pending(&mut self, now: Micros) {
         let before = self.replica.uncommitted_ops();
         if before > LIGHT_LOAD_MAX_OPS && self.state.gathers_until.is_some_and(|until| now < until) {
-            return self.replica.settle_without_entries(now, &mut self.state.output);
+            return self.replica.process_pending_without_entries(now, &mut self.state.output);
         }
 
-        self.replica.settle(now, &mut self.state.output);
+        self.replica.process_pending(now, &mut self.state.output);
         let after = self.replica.uncommitted_ops();
         let has_formed_entry_under_load = after > before && after > LIGHT_LOAD_MAX_OPS;
         self.state.gathers_until = if has_formed_entry_under_load { Some(now + BATCH_DELAY_MAX) } else { None };
@@ -362,7 +362,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// replica or the store.
     fn carry_out(&mut self, mut output: Output) -> bool {
         if let Some(line) = output.fault {
-            self.publish(true); // It says whether the member was removed.
+            self.publish_status(true); // It says whether the member was removed.
             self.inbox.has_lost_entries.fetch_or(output.has_lost_entries, Ordering::Release);
             self.inbox.fail(line);
             return false;
@@ -396,7 +396,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             self.state.waiters.answer(tag, answer);
         }
         // A control record may contain a new view.
-        self.publish(output.serving.is_some() || has_control_record);
+        self.publish_status(output.serving.is_some() || has_control_record);
         // Answer after publishing the status, so that the caller finds its change there.
         for (tag, answer) in output.changes {
             self.state.waiters.answer_change(tag, answer);
@@ -438,9 +438,9 @@ impl<S: RecordStore> ReplicaThread<S> {
         let now = self.clock.now();
         let mut control_changed = false;
         for record in records {
-            self.state.given += 1;
+            self.state.last_record += 1;
             self.catch_up.on_record(record);
-            self.state.snapshot_timer.on_record(record, self.state.given, now);
+            self.state.snapshot_timer.on_record(record, self.state.last_record, now);
             match record {
                 Record::Control(control) | Record::Install { control, .. } => {
                     control_changed = true;
@@ -459,9 +459,9 @@ impl<S: RecordStore> ReplicaThread<S> {
                         self.inbox.counts.enter_view(now);
                     }
                     self.state.view = view;
-                    self.state.watch.entering.push((self.state.given, view));
+                    self.state.break_point_state.entering.push((self.state.last_record, view));
                 }
-                Record::Append(entry) => self.state.watch.last = entry.viewstamp,
+                Record::Append(entry) => self.state.break_point_state.last = entry.viewstamp,
                 Record::TruncateAfter { .. }
                 | Record::SnapshotPart { .. }
                 | Record::Snapshot { .. }
@@ -474,7 +474,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     }
 
     /// Publishes the status immediately if another thread may be waiting for the change, and periodically otherwise.
-    fn publish(&mut self, changed: bool) {
+    fn publish_status(&mut self, changed: bool) {
         let now = self.clock.now();
         if changed || now - self.state.status_at >= STATUS_MAX_AGE {
             self.state.status_at = now;
@@ -485,7 +485,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             }
             self.status.send_if_modified(|published| self.replica.update_status(Arc::make_mut(published)));
             let status = self.status.borrow();
-            self.catch_up.look(&status);
+            self.catch_up.log_if_caught_up(&status);
             if status.serving
                 && let Some(view) = &status.view
             {
@@ -503,7 +503,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 }
 
 /// Logs an election's first few failed attempts, and later ones less and less often.
-fn log_failed_attempt(FailedAttempt { setback, failures, timeout, flush }: FailedAttempt) {
+fn log_failed_attempt(FailedAttempt { cause: setback, failures, timeout, flush_duration: flush }: FailedAttempt) {
     if failures <= FAILURES_LOGGED || failures.is_power_of_two() {
         tracing::warn!(
             failures,
@@ -517,7 +517,7 @@ fn log_failed_attempt(FailedAttempt { setback, failures, timeout, flush }: Faile
 impl ThreadState {
     /// For a member whose last view is `entered` and whose log ends at `last`.
     pub(super) fn new(entered: u64, last: Viewstamp) -> Self {
-        ThreadState { view: entered, watch: Watch::new(entered, last), ..ThreadState::default() }
+        ThreadState { view: entered, break_point_state: BreakPointState::new(entered, last), ..ThreadState::default() }
     }
 }
 

@@ -89,7 +89,7 @@ fn fixture_of(slots: Vec<Slot>) -> Fixture {
     let link = spawned.recv().expect("it is new");
     let members = slots.into_iter().map(|slot| (slot.member, slot.address, slot.kind)).collect();
     let settings = Settings {
-        founding: Bootstrap { name: "test".into(), members, mode: "nvm".into() },
+        bootstrap: Bootstrap { name: "test".into(), members, mode: "nvm".into() },
         address: "a:2".into(),
         timing: Timing::default(),
         snapshot_every_bytes: 1 << 20,
@@ -140,7 +140,7 @@ fn view() -> View {
 }
 
 impl Fixture {
-    fn rounds(&mut self, count: usize) {
+    fn run_rounds(&mut self, count: usize) {
         for _ in 0..count {
             let mut ready = crossbeam_channel::Select::new();
             ready.recv(&self.thread.requests);
@@ -159,12 +159,12 @@ impl Fixture {
 fn a_promise_is_sent_when_its_record_is_durable() {
     let mut bench = fixture();
     bench.thread.inbox.message(ClusterId(0), identity(1), Message::Found { view: view() });
-    bench.rounds(3);
+    bench.run_rounds(3);
     let records = bench.groups.try_recv().expect("records");
-    assert_matches!(&records[..], [Record::Control(Control { founding: Some(_), .. })], "{records:?}");
+    assert_matches!(&records[..], [Record::Control(Control { bootstrap_view: Some(_), .. })], "{records:?}");
     assert!(!bench.found_stored_was_sent());
     bench.thread.inbox.post_writer_event(WriterEvent::Durable(1));
-    bench.rounds(1);
+    bench.run_rounds(1);
     assert!(bench.found_stored_was_sent());
 }
 
@@ -172,13 +172,13 @@ fn a_promise_is_sent_when_its_record_is_durable() {
 fn a_record_that_becomes_durable_in_a_round_is_handled_in_it() {
     let mut bench = fixture();
     bench.thread.inbox.message(ClusterId(0), identity(1), Message::Found { view: view() });
-    bench.rounds(3);
+    bench.run_rounds(3);
     let inbox = Arc::clone(&bench.thread.inbox);
     let visit: Visit = Box::new(move |_| inbox.post_writer_event(WriterEvent::Durable(1)));
     for visit in [Box::new(|_: &mut dyn Any| {}), visit] {
         assert!(bench.thread.inbox.request(Request::Visit(visit)));
     }
-    bench.rounds(1);
+    bench.run_rounds(1);
     assert!(bench.found_stored_was_sent(), "without a request the next round waits for a tick");
 }
 
@@ -186,16 +186,16 @@ fn a_record_that_becomes_durable_in_a_round_is_handled_in_it() {
 fn under_load_commands_wait_a_limited_time_for_the_last_entry_to_commit() {
     let mut bench = fixture_of(slots().split_off(1));
     while !bench.thread.state.serving {
-        bench.thread.inbox.post_writer_event(WriterEvent::Durable(bench.thread.state.given));
-        bench.rounds(1);
+        bench.thread.inbox.post_writer_event(WriterEvent::Durable(bench.thread.state.last_record));
+        bench.run_rounds(1);
         bench.groups.try_iter().for_each(drop);
     }
     let thread = &mut bench.thread;
     let start = 60_000_000;
     // Returns the number of ops in uncommitted entries.
     let submit = |thread: &mut ReplicaThread<_>, count: usize, now: Micros| {
-        thread.take(Request::SubmitAll { commands: vec![vec![1]; count], reply: oneshot::channel().0 });
-        thread.settle_replica(now);
+        thread.handle_request(Request::SubmitAll { commands: vec![vec![1]; count], reply: oneshot::channel().0 });
+        thread.process_pending(now);
         thread.replica.uncommitted_ops()
     };
     assert_eq!([4, 1, 2, 3].map(|count| submit(thread, count, start)), [4, 5, 5, 5]);
@@ -205,7 +205,7 @@ fn under_load_commands_wait_a_limited_time_for_the_last_entry_to_commit() {
     assert!(thread.pause() <= Duration::from_micros(start + 2 * BATCH_DELAY_MAX), "it wakes for these commands");
     let output = std::mem::take(&mut thread.state.output);
     assert!(thread.carry_out(output));
-    thread.inbox.record_writer_event(WriterEvent::Durable(thread.state.given));
+    thread.inbox.record_writer_event(WriterEvent::Durable(thread.state.last_record));
     thread.take_durable();
     assert_eq!(submit(thread, 1, start + BATCH_DELAY_MAX), 3, "the commit ends the wait");
 }
@@ -238,7 +238,7 @@ fn a_failed_step_sends_no_messages() {
         has_lost_entries: false,
     };
     bench.thread.state.output = output;
-    assert!(!bench.thread.settle());
+    assert!(!bench.thread.run_until_idle());
     assert!(bench.groups.is_empty() && bench.link.waiting().is_empty() && answer.try_recv().is_err());
     assert!(bench.notifications().is_empty());
     assert_eq!(bench.thread.inbox.fault().as_deref(), Some("the state differs"));
@@ -265,7 +265,7 @@ fn a_request_does_not_overtake_queued_requests() {
         Request::Visit(Box::new(move |_| order.lock().push(number)))
     };
     assert!(inbox.request(visit(1)), "it waits, because no thread handles requests at once yet");
-    bench.rounds(1);
+    bench.run_rounds(1);
     let replica = Arc::new(SharedReplica::new(bench.thread));
     inbox.set_replica(Arc::downgrade(&replica) as std::sync::Weak<dyn AtOnce>);
     assert!(inbox.request(visit(2)));

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use crate::shell::node::StartError;
-use crate::shell::storage::stable_control::{Life, StableControl};
+use crate::shell::storage::stable_control::{IncarnationState, StableControl};
 use crate::shell::storage::store::RecordStore;
 use crate::{Control, Durability, Entry, Identity, MemberId, SnapshotImage, StoredState, Viewstamp};
 
@@ -28,9 +28,9 @@ pub(crate) fn begin_anew(
     stable: &mut StableControl,
     dir: &Path,
     member: MemberId,
-    before: Option<Life>,
+    before: Option<IncarnationState>,
 ) -> Result<StoredState, StartError> {
-    let life = Life::after(before);
+    let life = IncarnationState::after(before);
     let view = life.control.config.as_ref().map_or(0, |config| config.last.number);
     tracing::info!(%member, view, "starting with an empty log and state");
     let identity = Identity { member, incarnation: life.incarnation };

@@ -312,7 +312,7 @@ mod tests {
             state: SlotState::InSync,
         };
         let view = View { number: 1, parent: 0, cluster: ClusterId(9), primary: MemberId(1), slots: vec![slot] };
-        Control { founding: Some(view), config: None }
+        Control { bootstrap_view: Some(view), config: None }
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub(crate) struct LogCopy {
 
 /// The copy as it was received.
 #[derive(Debug, Default)]
-pub(crate) struct Copied {
+pub(crate) struct ReceivedCopy {
     pub(crate) view: Option<View>,
     pub(crate) snapshot: Option<Arc<SnapshotImage>>,
     pub(crate) entries: Vec<Entry>,
@@ -84,7 +84,7 @@ pub(crate) type OutgoingCopy = Mutex<Option<LogCopy>>;
 
 impl LogCopy {
     /// Describes the copy.
-    pub(crate) fn begun(&self) -> CopyAnswer {
+    pub(crate) fn describe(&self) -> CopyAnswer {
         let image = self.snapshot.as_ref();
         CopyAnswer::Begun {
             view: self.view.clone(),
@@ -96,7 +96,7 @@ impl LogCopy {
     /// Returns a part of the copy.
     pub(crate) fn piece(&self, request: CopyRequest) -> CopyAnswer {
         match request {
-            CopyRequest::Begin(_) => self.begun(),
+            CopyRequest::Begin(_) => self.describe(),
             CopyRequest::Snapshot { offset } => {
                 let bytes = self.snapshot.iter().flat_map(|image| image.from(offset)).flatten();
                 CopyAnswer::Snapshot(bytes.copied().take(CHUNK_MAX_BYTES).collect())
@@ -122,13 +122,13 @@ pub(crate) struct Fetcher {
     endpoints: Vec<Endpoint>,
     tls: Option<Tls>,
     timeout: Duration,
-    pub(crate) began: Instant,
+    pub(crate) started_at: Instant,
     logged_problem: String,
 }
 
 /// The result of a request for a copy.
-pub(crate) enum Fetched {
-    Copy(Copied),
+pub(crate) enum FetchResult {
+    Copy(ReceivedCopy),
     Refused,
     /// The next request may succeed.
     Silent,
@@ -138,23 +138,23 @@ impl Fetcher {
     pub(crate) fn new(own: (Identity, ClusterId), mirror: Mirror, endpoints: Vec<Endpoint>, tls: Option<Tls>) -> Self {
         let timeout = CALL_TIMEOUT_MIN;
         let began = Instant::now();
-        Fetcher { own, mirror, endpoints, tls, timeout, began, logged_problem: String::new() }
+        Fetcher { own, mirror, endpoints, tls, timeout, started_at: began, logged_problem: String::new() }
     }
 
     /// Tries each of the mirror's addresses once.
-    pub(crate) async fn fetch(&mut self) -> Fetched {
+    pub(crate) async fn fetch(&mut self) -> FetchResult {
         let mirror = self.mirror.member.0;
         let mut problem = "the mirror's address is unknown".to_owned();
         for endpoint in &self.endpoints {
             let result = attempt(self.own, self.mirror, endpoint, self.tls.as_ref(), self.timeout).await;
-            let elapsed_ms = self.began.elapsed().as_secs_f64() * 1e3;
+            let elapsed_ms = self.started_at.elapsed().as_secs_f64() * 1e3;
             match result {
                 Ok(copied) => {
                     let snapshot_bytes = copied.snapshot.as_ref().map_or(0, |image| image.size_bytes());
                     let entries = copied.entries.len();
                     let line = "the log and state were restored from the mirror";
                     tracing::info!(mirror, snapshot_bytes, entries, elapsed_ms, "{line}");
-                    return Fetched::Copy(copied);
+                    return FetchResult::Copy(copied);
                 }
                 Err(Failure::Refused(why)) => {
                     tracing::warn!(
@@ -163,7 +163,7 @@ impl Fetcher {
                         elapsed_ms,
                         "cannot restore the log and state from the mirror; waiting to copy them from the other members"
                     );
-                    return Fetched::Refused;
+                    return FetchResult::Refused;
                 }
                 Err(Failure::Broken(why)) => problem = why,
                 Err(Failure::Timeout) => {
@@ -176,22 +176,22 @@ impl Fetcher {
             tracing::warn!(mirror, error = problem, "cannot fetch this member's log from its mirror; retrying");
             self.logged_problem = problem;
         }
-        Fetched::Silent
+        FetchResult::Silent
     }
 
     /// Asks at least once, and retries a silent mirror for up to `limit`. Blocks the calling thread.
-    pub(crate) fn fetch_within(&mut self, limit: Duration) -> Fetched {
+    pub(crate) fn fetch_within(&mut self, limit: Duration) -> FetchResult {
         let fetched = run_on_own_thread(async {
             loop {
                 match self.fetch().await {
-                    Fetched::Silent if self.began.elapsed() < limit => tokio::time::sleep(RETRY_DELAY).await,
+                    FetchResult::Silent if self.started_at.elapsed() < limit => tokio::time::sleep(RETRY_DELAY).await,
                     fetched => return Ok(fetched),
                 }
             }
         });
         fetched
             .inspect_err(|error| tracing::warn!(error, "cannot fetch this member's log from its mirror; retrying"))
-            .unwrap_or(Fetched::Silent)
+            .unwrap_or(FetchResult::Silent)
     }
 }
 
@@ -225,7 +225,7 @@ async fn attempt(
     endpoint: &Endpoint,
     tls: Option<&Tls>,
     timeout: Duration,
-) -> Result<Copied, Failure> {
+) -> Result<ReceivedCopy, Failure> {
     let hello = Hello { role: Role::Peer, cluster: cluster.0, sender: own.member.0, secret: own.incarnation.0 };
     let tls = tls.map(|tls| (tls, Expected::Member(mirror.member.0)));
     let dialled = wire::dial(tls, endpoint, &hello, timeout).await;
@@ -265,7 +265,7 @@ impl Source {
     }
 
     /// Asks the mirror to make a copy of this memory, and fetches it: first the snapshot, then the entries after it.
-    async fn copy(&self, memory: MemoryId) -> Result<Copied, Failure> {
+    async fn copy(&self, memory: MemoryId) -> Result<ReceivedCopy, Failure> {
         let begun = self.ask(CopyRequest::Begin(memory)).await?;
         let CopyAnswer::Begun { view, snapshot, entries: count } = begun else { return Err(invalid_answer()) };
 
@@ -275,7 +275,7 @@ impl Source {
         };
         let base = snapshot.as_ref().map_or(Viewstamp::default(), |image| image.viewstamp);
         let entries = self.fetch_entries(base, count, view.number).await?;
-        Ok(Copied { view: Some(view), snapshot, entries })
+        Ok(ReceivedCopy { view: Some(view), snapshot, entries })
     }
 
     /// Fetches the snapshot piece by piece, and checks it against the size and digest that the mirror has announced.

@@ -32,14 +32,14 @@ pub struct RecordWriter<S> {
     /// The last record that is durable.
     durable: RecordNumber,
     /// A snapshot for which there was no room. Its remaining parts are skipped.
-    given_up: Option<Viewstamp>,
+    abandoned_snapshot: Option<Viewstamp>,
     has_failed: bool,
 }
 
 impl<S: RecordStore> RecordWriter<S> {
     /// A writer for a store that was just opened. Records are numbered from 1.
     pub fn new(store: S) -> Self {
-        RecordWriter { store, written: 0, durable: 0, given_up: None, has_failed: false }
+        RecordWriter { store, written: 0, durable: 0, abandoned_snapshot: None, has_failed: false }
     }
 
     /// Makes the records durable in order. After each flush it reports the last durable record.
@@ -137,12 +137,14 @@ impl<S: RecordStore> RecordWriter<S> {
         report: &mut impl FnMut(WriterEvent),
     ) -> Result<bool, nvm_log::Error> {
         let (viewstamp, written) = match record {
-            Record::SnapshotPart { viewstamp, offset: 1.., .. } if self.given_up == Some(*viewstamp) => {
+            Record::SnapshotPart { viewstamp, offset: 1.., .. } if self.abandoned_snapshot == Some(*viewstamp) => {
                 return Ok(false);
             }
-            Record::Snapshot { image, .. } if self.given_up.take() == Some(image.viewstamp) => return Ok(false),
+            Record::Snapshot { image, .. } if self.abandoned_snapshot.take() == Some(image.viewstamp) => {
+                return Ok(false);
+            }
             Record::SnapshotPart { viewstamp, offset, bytes } => {
-                self.given_up = None;
+                self.abandoned_snapshot = None;
                 (*viewstamp, self.store.write_snapshot_part(*viewstamp, *offset, bytes))
             }
             Record::Snapshot { image, .. } => (image.viewstamp, self.store.write_snapshot(image)),
@@ -152,7 +154,7 @@ impl<S: RecordStore> RecordWriter<S> {
         let Err(error @ nvm_log::Error::NoSpace { .. }) = written else { return written.map(|()| true) };
         tracing::warn!(%error, "no room for a snapshot, so the log will keep growing; free up disk space");
         if matches!(record, Record::SnapshotPart { .. }) {
-            self.given_up = Some(viewstamp);
+            self.abandoned_snapshot = Some(viewstamp);
         }
         report(WriterEvent::NoRoom(viewstamp));
         Ok(false)
@@ -284,7 +286,7 @@ pub(crate) mod tests {
             self.record_call(format!("truncate {op}"))
         }
         fn set_control(&mut self, control: &Control) -> Result<(), nvm_log::Error> {
-            self.record_call(format!("control {}", control.founding.is_some()))
+            self.record_call(format!("control {}", control.bootstrap_view.is_some()))
         }
         fn write_snapshot_part(&mut self, at: Viewstamp, offset: u64, part: &[u8]) -> Result<(), nvm_log::Error> {
             let end = offset + part.len() as u64;
@@ -354,7 +356,7 @@ pub(crate) mod tests {
 
     #[test]
     fn only_the_last_of_several_control_records_is_written() {
-        let last = Record::Control(Control { founding: Some(view()), config: None });
+        let last = Record::Control(Control { bootstrap_view: Some(view()), config: None });
         let records = [control(), control(), last, append(1)];
         assert_eq!(trace(&records), "control true, flush, append 1, flush | [3, 4]");
     }

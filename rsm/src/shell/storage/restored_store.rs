@@ -112,7 +112,7 @@ fn write_store(
     view: View,
     image: &SnapshotImage,
 ) -> Result<(), nvm_log::Error> {
-    let control = Control { founding: None, config: Some(paxos::Durable::after(view)) };
+    let control = Control { bootstrap_view: None, config: Some(paxos::Durable::after(view)) };
     let options = Options { backend: settings.backend, ring_bytes: settings.ring_bytes, ..Options::default() };
     let mut store = Store::format(dir, &options, to_log_identity(identity))?;
     install_with(&mut store, image, false, &format::control_blob(&control))?;

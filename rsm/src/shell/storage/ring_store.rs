@@ -32,9 +32,9 @@ use crate::shell::node::StartError;
 use crate::shell::storage::epoch_store::begin_anew;
 use crate::shell::storage::format;
 use crate::shell::storage::memory_file;
-use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher};
+use crate::shell::storage::mirror_copy::{FetchResult, Fetcher, ReceivedCopy};
 use crate::shell::storage::skipped_reader::SkippedReader;
-use crate::shell::storage::stable_control::{Life, StableControl};
+use crate::shell::storage::stable_control::{IncarnationState, StableControl};
 use crate::shell::storage::store::{self, RecordStore, report, start_error, to_log_identity};
 use crate::{
     Control, Durability, Entry, Identity, MemberId, MemoryId, Mirror, SnapshotImage, StoredState, View, Viewstamp,
@@ -46,7 +46,7 @@ pub(crate) struct RingStore {
     control: StableControl,
     memory: Store,
     id: MemoryId,
-    place: StoreLocation,
+    location: StoreLocation,
     skipped: SkippedReader,
 }
 
@@ -76,7 +76,7 @@ impl RingStore {
     }
 
     /// The memory of the log, and its mirror.
-    pub(crate) fn pair(&self) -> (MemoryId, Option<Mirror>) {
+    pub(crate) fn memory_and_mirror(&self) -> (MemoryId, Option<Mirror>) {
         (self.id, self.control.mirror())
     }
 
@@ -126,7 +126,7 @@ impl RingStore {
             .map_err(|refusal| start_error(refusal, memory_dir.to_owned(), member))?;
         let stored = StoredState { control: life.control.clone(), ..stored };
         control.begin(life).map_err(store_error_in(dir))?;
-        Ok((RingStore { control, memory, id, place, skipped }, stored, None))
+        Ok((RingStore { control, memory, id, location: place, skipped }, stored, None))
     }
 
     /// Opens the store of a member without a usable memory: cases 2 and 3 of the module documentation.
@@ -134,7 +134,7 @@ impl RingStore {
         ring_options: &RingOptions<'_>,
         mut control: StableControl,
         place: StoreLocation,
-        life: Life,
+        life: IncarnationState,
         has_outdated_memory: bool,
     ) -> Result<(RingStore, StoredState, Option<Fetcher>), StartError> {
         let identity = Identity { member: place.member, incarnation: life.incarnation };
@@ -144,24 +144,24 @@ impl RingStore {
         let timeout = if has_outdated_memory { Duration::from_micros(MIRROR_TIMEOUT) } else { Duration::ZERO };
         let fetched = match &mut fetcher {
             Some(fetcher) => fetcher.fetch_within(timeout),
-            None => Fetched::Refused, // The member has no mirror.
+            None => FetchResult::Refused, // The member has no mirror.
         };
 
         match fetched {
-            Fetched::Copy(copied) => {
+            FetchResult::Copy(copied) => {
                 control.begin(life).map_err(store_error_in(ring_options.dir))?;
                 let (store, stored) = RingStore::empty(control, place)?.finish(Some(copied), None)?;
                 Ok((store, stored, None))
             }
             // The current memory may still exist in another directory, so the member keeps its incarnation.
-            Fetched::Silent | Fetched::Refused if has_outdated_memory => Err(outdated_error(ring_options)),
-            Fetched::Silent => {
+            FetchResult::Silent | FetchResult::Refused if has_outdated_memory => Err(outdated_error(ring_options)),
+            FetchResult::Silent => {
                 control.begin(life).map_err(store_error_in(ring_options.dir))?;
                 let store = RingStore::empty(control, place)?;
-                let stored = store.state_with(Copied::default());
+                let stored = store.state_with(ReceivedCopy::default());
                 Ok((store, stored, fetcher))
             }
-            Fetched::Refused => {
+            FetchResult::Refused => {
                 let (store, stored) = RingStore::new_incarnation(control, place, Some(life))?;
                 Ok((store, stored, None))
             }
@@ -172,22 +172,22 @@ impl RingStore {
     /// `last_view`.
     pub(crate) fn finish(
         mut self,
-        copied: Option<Copied>,
+        copied: Option<ReceivedCopy>,
         last_view: Option<&View>,
     ) -> Result<(RingStore, StoredState), StartError> {
         use nvm_log::Error::{Full, NoSpace, TooLarge};
-        let mut life = self.control.life().clone();
+        let mut life = self.control.state().clone();
         if let Some(copied) = copied {
             // The view must be durable before its entries are.
             life.control = life.control.at_view(copied.view.as_ref());
-            self.control.begin(life.clone()).map_err(store_error_in(&self.place.dir))?;
+            self.control.begin(life.clone()).map_err(store_error_in(&self.location.dir))?;
             match fill(&mut self.memory, &copied) {
                 Ok(()) => {
                     let stored = self.state_with(copied);
                     return Ok((self.make_current()?, stored));
                 }
                 Err(error @ (Full { .. } | NoSpace { .. } | TooLarge { .. })) => {
-                    let dir = self.place.memory_dir.display();
+                    let dir = self.location.memory_dir.display();
                     tracing::warn!(
                         %dir,
                         %error,
@@ -195,12 +195,12 @@ impl RingStore {
                          members instead; use the same log-mib on all members, and check the free space in memory-dir"
                     );
                 }
-                Err(error) => return Err(store_error_in(&self.place.memory_dir)(error)),
+                Err(error) => return Err(store_error_in(&self.location.memory_dir)(error)),
             }
         }
         drop(self.memory);
         life.control = life.control.at_view(last_view);
-        RingStore::new_incarnation(self.control, self.place, Some(life))
+        RingStore::new_incarnation(self.control, self.location, Some(life))
     }
 
     /// Starts a new incarnation. The control record is written first, so after a crash in between, the memory belongs
@@ -208,7 +208,7 @@ impl RingStore {
     fn new_incarnation(
         mut control: StableControl,
         place: StoreLocation,
-        before: Option<Life>,
+        before: Option<IncarnationState>,
     ) -> Result<(RingStore, StoredState), StartError> {
         let stored = begin_anew(&mut control, &place.dir, place.member, before)?;
         Ok((RingStore::empty(control, place)?.make_current()?, stored))
@@ -216,26 +216,26 @@ impl RingStore {
 
     /// Creates a new memory, whose number is not stored yet.
     fn empty(control: StableControl, place: StoreLocation) -> Result<RingStore, StartError> {
-        let identity = to_log_identity(Identity { member: place.member, incarnation: control.life().incarnation });
+        let identity = to_log_identity(Identity { member: place.member, incarnation: control.state().incarnation });
         let dir = &place.memory_dir;
         let memory = Store::remove(dir)
             .and_then(|()| Store::format(dir, &place.options, identity))
             .map_err(store_error_in(dir))?;
-        Ok(RingStore { control, memory, id: MemoryId(rand::random()), place, skipped: SkippedReader::Done })
+        Ok(RingStore { control, memory, id: MemoryId(rand::random()), location: place, skipped: SkippedReader::Done })
     }
 
     /// Makes a filled memory the current one.
     fn make_current(mut self) -> Result<RingStore, StartError> {
-        memory_file::write(&self.place.dir, self.control.life().incarnation, self.id)
-            .map_err(store_error_in(&self.place.dir))?;
+        memory_file::write(&self.location.dir, self.control.state().incarnation, self.id)
+            .map_err(store_error_in(&self.location.dir))?;
         let numbered = self.memory.set_control(&format::memory_blob(self.id)).and_then(|()| self.memory.flush());
-        numbered.map_err(store_error_in(&self.place.memory_dir))?;
+        numbered.map_err(store_error_in(&self.location.memory_dir))?;
         Ok(self)
     }
 
-    fn state_with(&self, Copied { snapshot, entries, .. }: Copied) -> StoredState {
-        let Life { incarnation, control, .. } = self.control.life().clone();
-        let identity = Identity { member: self.place.member, incarnation };
+    fn state_with(&self, ReceivedCopy { snapshot, entries, .. }: ReceivedCopy) -> StoredState {
+        let IncarnationState { incarnation, control, .. } = self.control.state().clone();
+        let identity = Identity { member: self.location.member, incarnation };
         StoredState { identity, control, snapshot, skipped: None, entries, dead_bytes: 0 }
     }
 }
@@ -245,7 +245,7 @@ fn store_error_in(dir: &Path) -> impl FnOnce(nvm_log::Error) -> StartError {
 }
 
 /// `None` if the member has no mirror.
-fn fetcher(ring_options: &RingOptions<'_>, identity: Identity, life: &Life) -> Option<Fetcher> {
+fn fetcher(ring_options: &RingOptions<'_>, identity: Identity, life: &IncarnationState) -> Option<Fetcher> {
     let mirror = life.mirror?;
     let slot = life.control.config.as_ref().and_then(|config| config.last.slot(mirror.member));
     let listed = slot.and_then(|slot| slot.address.parse().ok());
@@ -281,7 +281,7 @@ fn complete_memory(dir: &Path, options: &Options) -> Option<(Store, MemoryId, St
 }
 
 /// Stores the mirror's copy in an empty memory.
-fn fill(memory: &mut Store, copied: &Copied) -> Result<(), nvm_log::Error> {
+fn fill(memory: &mut Store, copied: &ReceivedCopy) -> Result<(), nvm_log::Error> {
     if let Some(image) = &copied.snapshot {
         store::install_with(memory, image, false, &[])?;
     }

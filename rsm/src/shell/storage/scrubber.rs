@@ -55,7 +55,7 @@ impl Scrubber {
             if !scrubbed.findings.is_empty() {
                 self.round_pause = ROUND_PAUSE_MIN;
             }
-            if scrubbed.is_round {
+            if scrubbed.is_round_complete {
                 self.next_step_at = now + self.round_pause;
                 self.round_pause = ROUND_PAUSE_MAX.min(2 * self.round_pause);
             } else {

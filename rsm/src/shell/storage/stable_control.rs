@@ -20,18 +20,18 @@ const LOG_BYTES: u64 = 16 << 10;
 
 /// What one incarnation must remember besides its log and snapshot.
 #[derive(Clone, Debug)]
-pub(crate) struct Life {
+pub(crate) struct IncarnationState {
     pub(crate) incarnation: Incarnation,
     /// Only in `ring` mode.
     pub(crate) mirror: Option<Mirror>,
     pub(crate) control: Control,
 }
 
-impl Life {
+impl IncarnationState {
     /// A new incarnation after an old one.
-    pub(crate) fn after(before: Option<Life>) -> Self {
+    pub(crate) fn after(before: Option<IncarnationState>) -> Self {
         let control = Control::inherited(before.and_then(|life| life.control.config).map(|config| config.last));
-        Life { incarnation: Incarnation(rand::random()), mirror: None, control }
+        IncarnationState { incarnation: Incarnation(rand::random()), mirror: None, control }
     }
 }
 
@@ -40,13 +40,17 @@ impl Life {
 pub(crate) struct StableControl {
     store: Store,
     mode: Durability,
-    life: Life,
+    state: IncarnationState,
     is_flushed: bool,
 }
 
 impl StableControl {
     /// Opens or creates the store. Also returns what the last incarnation wrote, if there was one.
-    pub(crate) fn open(dir: &Path, mode: Durability, member: MemberId) -> Result<(Self, Option<Life>), StartError> {
+    pub(crate) fn open(
+        dir: &Path,
+        mode: Durability,
+        member: MemberId,
+    ) -> Result<(Self, Option<IncarnationState>), StartError> {
         let in_dir = |error| StartError::Store { dir: dir.to_owned(), error };
         let options = Options { ring_bytes: LOG_BYTES, ..Options::default() };
         let (store, opened) = open_or_format(dir, &options, member).map_err(in_dir)?;
@@ -56,43 +60,48 @@ impl StableControl {
             // The store has a log, so it belongs to another mode.
             return Err(in_format(FormatError::Mode { stored: format::MODES_WITH_LOG }));
         }
-        let found = opened.control.as_deref().map(|blob| decode_life(blob, mode)).transpose().map_err(in_format)?;
-        let none = Life { incarnation: Incarnation::NONE, mirror: None, control: Control::default() };
-        Ok((StableControl { store, mode, life: none, is_flushed: true }, found))
+        let found = opened
+            .control
+            .as_deref()
+            .map(|blob| decode_incarnation_state(blob, mode))
+            .transpose()
+            .map_err(in_format)?;
+        let none = IncarnationState { incarnation: Incarnation::NONE, mirror: None, control: Control::default() };
+        Ok((StableControl { store, mode, state: none, is_flushed: true }, found))
     }
 
     /// Starts or continues an incarnation. Durable on return.
-    pub(crate) fn begin(&mut self, life: Life) -> Result<(), nvm_log::Error> {
-        self.life = life;
+    pub(crate) fn begin(&mut self, life: IncarnationState) -> Result<(), nvm_log::Error> {
+        self.state = life;
         self.write()?;
         self.flush()
     }
 
     /// The record's contents.
-    pub(crate) fn life(&self) -> &Life {
-        &self.life
+    pub(crate) fn state(&self) -> &IncarnationState {
+        &self.state
     }
 
     /// The mirror stored in the record.
     pub(crate) fn mirror(&self) -> Option<Mirror> {
-        self.life.mirror
+        self.state.mirror
     }
 
     /// Sets the control record. Durable after the next flush.
     pub(crate) fn set(&mut self, control: &Control) -> Result<(), nvm_log::Error> {
-        self.life.control.clone_from(control);
+        self.state.control.clone_from(control);
         self.write()
     }
 
     /// Sets the mirror. Durable after the next flush.
     pub(crate) fn set_mirror(&mut self, mirror: Option<Mirror>) -> Result<(), nvm_log::Error> {
-        self.life.mirror = mirror;
+        self.state.mirror = mirror;
         self.write()
     }
 
     fn write(&mut self) -> Result<(), nvm_log::Error> {
         self.is_flushed = false;
-        let Life { incarnation, mirror, control } = &self.life;
+        let IncarnationState { incarnation, mirror, control } = &self.state;
         let blob = match self.mode {
             Durability::Ring => format::mirrored_incarnation_blob(*incarnation, *mirror, control),
             _ => format::incarnation_blob(*incarnation, control),
@@ -120,11 +129,11 @@ impl StableControl {
     }
 }
 
-fn decode_life(blob: &[u8], mode: Durability) -> Result<Life, FormatError> {
+fn decode_incarnation_state(blob: &[u8], mode: Durability) -> Result<IncarnationState, FormatError> {
     if mode == Durability::Ring {
         let (incarnation, mirror, control) = format::decode_mirrored_incarnation(blob)?;
-        return Ok(Life { incarnation, mirror, control });
+        return Ok(IncarnationState { incarnation, mirror, control });
     }
     let (incarnation, control) = format::decode_incarnation(blob)?;
-    Ok(Life { incarnation, mirror: None, control })
+    Ok(IncarnationState { incarnation, mirror: None, control })
 }

@@ -257,7 +257,7 @@ pub fn to_log_identity(identity: Identity) -> nvm_log::Identity {
 pub fn stored_state(opened: StoreContents, member: MemberId) -> Result<StoredState, Refusal> {
     match contents(opened, member)? {
         Contents::Whole(recovered) => Ok(recovered),
-        Contents::Damaged(Damaged { ops, .. }) => Err(Refusal::Damaged { ops }),
+        Contents::Damaged(Damaged { lost_ops: ops, .. }) => Err(Refusal::Damaged { ops }),
     }
 }
 
@@ -270,7 +270,7 @@ pub fn contents(opened: StoreContents, member: MemberId) -> Result<Contents, Ref
     let Outcome::Corrupt { ranges } = &opened.outcome else { return Ok(Contents::Whole(decode(opened)?)) };
     let ops: Vec<String> = ranges.iter().map(|range| format!("{} to {}", range.start(), range.end())).collect();
     let last_lost = ranges.iter().map(|range| *range.end()).max().unwrap_or(u64::MAX);
-    Ok(Contents::Damaged(Damaged { recovered: decode(opened)?, ops: ops.join(", "), last_lost }))
+    Ok(Contents::Damaged(Damaged { recovered: decode(opened)?, lost_ops: ops.join(", "), last_lost_op: last_lost }))
 }
 
 impl Contents {
@@ -281,9 +281,11 @@ impl Contents {
         let Some((first, last_lost)) = note.and_then(|note| note.lost_ops(self.stored_state())) else { return self };
         let ops = format!("{first} to {last_lost}");
         Contents::Damaged(match self {
-            Contents::Whole(recovered) => Damaged { recovered, ops, last_lost },
-            Contents::Damaged(damaged) if damaged.last_lost >= last_lost => damaged,
-            Contents::Damaged(damaged) => Damaged { ops: format!("{}, {ops}", damaged.ops), last_lost, ..damaged },
+            Contents::Whole(recovered) => Damaged { recovered, lost_ops: ops, last_lost_op: last_lost },
+            Contents::Damaged(damaged) if damaged.last_lost_op >= last_lost => damaged,
+            Contents::Damaged(damaged) => {
+                Damaged { lost_ops: format!("{}, {ops}", damaged.lost_ops), last_lost_op: last_lost, ..damaged }
+            }
         })
     }
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::site::{FORWARD_PORT, PORT, endpoints};
 use crate::campaign::balancer;
 use crate::campaign::fleet::DEADLINE;
-use crate::campaign::library::{Granted, Library, Refused, WaitLimits};
+use crate::campaign::library::{CallError, Granted, Library, WaitLimits};
 use crate::lab::{Checked, Failure, wrong};
 
 /// The longest lease of any client, and therefore the waiting period after a restore.
@@ -30,7 +30,7 @@ pub(super) struct Keepers {
     /// Marks that the cluster must have.
     pub(super) marks: Marks,
     /// Number of names used so far.
-    names: u64,
+    names_used: u64,
 }
 
 struct Keeper {
@@ -63,7 +63,7 @@ impl Keepers {
     }
 
     async fn check_keeper(&mut self, index: usize) -> Checked<()> {
-        let refused = |why: Refused| Failure::Wrong(format!("a keeper is refused: {why}"));
+        let refused = |why: CallError| Failure::Wrong(format!("a keeper is refused: {why}"));
         let Keeper { client, locks } = &mut self.keepers[index];
         // Checking the newest lock is enough: a lost session loses all its locks, and a rollback loses the newest ones.
         if let Some((name, granted)) = locks.last() {
@@ -72,18 +72,18 @@ impl Keepers {
                 return wrong(format!("a held lock is lost: {name}"));
             }
         }
-        self.names += 1;
-        let name = format!("kept/{}", self.names);
+        self.names_used += 1;
+        let name = format!("kept/{}", self.names_used);
         let limits = WaitLimits { timeout: None, grace: GRACE };
         let granted = Library::acquire(client, 0, &name, Mode::Exclusive, limits).await.map_err(refused)?;
         locks.push((name, granted));
         if index == 0 {
-            self.marks.insert(self.names, 0);
+            self.marks.insert(self.names_used, 0);
             for (job, last_ms) in self.marks.iter_mut().rev().take(2) {
                 let job = &format!("daily/{job}");
                 match Library::run_once(client, 0, job, DAY).await {
                     Ok(from_ms) => note_run(job, last_ms, from_ms)?,
-                    Err(Refused::ForNow(_)) => {}
+                    Err(CallError::Transient(_)) => {}
                     Err(why) => return Err(refused(why)),
                 }
             }

@@ -16,7 +16,7 @@ const ADDRESS_FLAG: &str = "--address 127.0.0.1:7121";
 impl Sequence {
     pub(super) async fn set_up(&mut self, size: usize) -> Checked<()> {
         let mut flags = format!("{ADDRESS_FLAG} --client lab");
-        for choice in &self.choices {
+        for choice in &self.setup_choices {
             match choice {
                 Action::WithRing if size >= 3 => self.mode = Durability::Ring,
                 Action::WithEpochSs if size >= 3 => self.mode = Durability::EpochSs,
@@ -26,7 +26,7 @@ impl Sequence {
             }
         }
         for id in 1..=size as u64 {
-            let member = self.new_member(id, id == 3 && self.choices.contains(&Action::WithWitness)).await?;
+            let member = self.new_member(id, id == 3 && self.setup_choices.contains(&Action::WithWitness)).await?;
             self.members.push(member);
         }
         let setup = format!("lock-server setup locks --cluster {}", self.cluster_flag_value());
@@ -100,7 +100,7 @@ impl Sequence {
     }
 
     /// Renews the certificates of all members and of the operator.
-    pub(super) async fn renew(&self) -> Checked<()> {
+    pub(super) async fn renew_certificates(&self) -> Checked<()> {
         for member in &self.members {
             run(&self.commands("security", "rm -r locks/member-", *member)?).await?;
             run(&format!("diff -rq locks/member-{}/tls host-{}/etc/plumeria/tls", member.id, member.host)).await?;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{STOP, StatusCheck, await_check};
 use super::sequence::{HOLDERS, POLL, Sequence, UpgradeStage, systemctl_all, tls, view_of};
-use super::site::{Member, note, run};
+use super::site::{Member, log_line, run};
 use super::step::STEP_NUMBER_LIMIT;
 use crate::campaign::fleet::DEADLINE;
 use crate::lab::{Checked, wrong};
@@ -268,7 +268,7 @@ fn advised_to_empty(adviser: &MemberStatus, statuses: &[(Member, MemberStatus)])
         None
     };
     let Some(given_up) = given_up else { return Vec::new() };
-    note(&format!("member {}: {}", adviser.id, adviser.waits_for.as_deref().unwrap_or_default()));
+    log_line(&format!("member {}: {}", adviser.id, adviser.waits_for.as_deref().unwrap_or_default()));
     statuses.iter().filter(|(_, status)| status.cluster == given_up.cluster).map(|(member, _)| *member).collect()
 }
 
@@ -313,6 +313,6 @@ async fn await_status_of(member: Member, is_wanted: impl Fn(&MemberStatus) -> bo
 /// Waits until the member reports a line that contains these words, and returns that line.
 async fn await_report(member: Member, words: &str) -> Checked<String> {
     let line = await_status_of(member, |status| reports(status, words)).await?.waits_for.unwrap_or_default();
-    note(&format!("member {}: {line}", member.id));
+    log_line(&format!("member {}: {line}", member.id));
     Ok(line)
 }

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::sequence::{STEP_PREFIX, Sequence};
 use super::site;
 use super::step::{Action, FIXED_SEQUENCES, Step, join_with_commas};
-use crate::campaign::ground::Ground;
-use crate::campaign::space::Space;
+use crate::campaign::ground::Testbed;
+use crate::campaign::space::NamespaceFeatures;
 use crate::lab::{Checked, Failure, wrong};
 use crate::simulator::dice::Dice;
 
@@ -79,7 +79,7 @@ impl RandomOperator {
     ///
     /// # Errors
     /// Fails if a sequence fails or cannot be started.
-    pub async fn run(&self, space: Option<Space>) -> Result<(), String> {
+    pub async fn run(&self, space: Option<NamespaceFeatures>) -> Result<(), String> {
         let outcome = match space {
             Some(space) => Box::pin(self.run_here(space)).await,
             None if self.child => Ok(()),
@@ -170,18 +170,18 @@ impl RandomOperator {
         Ok(Outcome { steps, failure, evidence })
     }
 
-    async fn run_here(&self, space: Space) -> Checked<()> {
+    async fn run_here(&self, space: NamespaceFeatures) -> Checked<()> {
         site::create(space, &self.programs, self.earlier.as_deref()).await?;
-        let mut sequence = Sequence::new(Ground::in_namespaces(space, 0)?, self.earlier.is_some());
+        let mut sequence = Sequence::new(Testbed::in_namespaces(space, 0)?, self.earlier.is_some());
         let taken = self.take_steps(&mut sequence).await;
         if let Err(failure) = &taken {
-            site::note(&failure.to_string());
+            site::log_line(&failure.to_string());
             // Only for the transcript.
             drop(site::run("lockctl status --wide").await);
         }
         // A lock with two holders is more important to report than the step that failed.
-        let judged = sequence.judge().await;
-        sequence.keep(&self.evidence)?;
+        let judged = sequence.check_results().await;
+        sequence.save_evidence(&self.evidence)?;
         judged.and(taken)
     }
 
@@ -192,11 +192,11 @@ impl RandomOperator {
             steps => (steps.to_vec(), 0),
         };
         for step in first {
-            sequence.take(step).await?;
+            sequence.perform(step).await?;
         }
         while left > 0 {
             let step = Step::draw(&mut dice);
-            left -= usize::from(sequence.take(step).await? && step.action.is_procedure());
+            left -= usize::from(sequence.perform(step).await? && step.action.is_procedure());
         }
         sequence.check_survives_each_member_down().await
     }

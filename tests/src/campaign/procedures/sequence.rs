@@ -10,11 +10,11 @@ use rsm::Durability;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::keepers::{Keepers, Marks};
-use super::site::{self, FORWARD_PORT, HOSTS, Member, PORT, ROOT, endpoints, note, run};
+use super::site::{self, FORWARD_PORT, HOSTS, Member, PORT, ROOT, endpoints, log_line, run};
 use super::step::{Action, Step, join_with_commas};
 use crate::campaign::fault::Nodes;
 use crate::campaign::fleet::{Client, ClientConfig, DEADLINE, SharedReports, wait_until_all_granted};
-use crate::campaign::ground::{Ground, MEMBERS_MAX, client_node};
+use crate::campaign::ground::{MEMBERS_MAX, Testbed, client_node};
 use crate::campaign::languages::Languages;
 use crate::campaign::network::{HUB, Link};
 use crate::lab::{Checked, client_tls, wrong};
@@ -52,10 +52,10 @@ impl UpgradeStage {
 }
 
 pub(super) struct Sequence {
-    ground: Ground,
+    testbed: Testbed,
     has_earlier_version: bool,
     /// The steps before the setup.
-    pub(super) choices: Vec<Action>,
+    pub(super) setup_choices: Vec<Action>,
     /// Sorted by id.
     pub(super) members: Vec<Member>,
     /// The most recently provisioned host.
@@ -69,15 +69,15 @@ pub(super) struct Sequence {
     pub(super) keepers: Keepers,
     holders: BTreeMap<usize, Client>,
     started_holders: u64,
-    books: SharedReports,
+    reports: SharedReports,
 }
 
 impl Sequence {
-    pub(super) fn new(ground: Ground, has_earlier_version: bool) -> Sequence {
+    pub(super) fn new(ground: Testbed, has_earlier_version: bool) -> Sequence {
         Sequence {
-            ground,
+            testbed: ground,
             has_earlier_version,
-            choices: Vec::new(),
+            setup_choices: Vec::new(),
             members: Vec::new(),
             last_host: 0,
             mode: Durability::Nvm,
@@ -87,12 +87,12 @@ impl Sequence {
             keepers: Keepers::default(),
             holders: BTreeMap::new(),
             started_holders: 0,
-            books: SharedReports::default(),
+            reports: SharedReports::default(),
         }
     }
 
     /// Performs a step and checks its result. Returns false if the manual does not allow the step in this state.
-    pub(super) async fn take(&mut self, step: Step) -> Checked<bool> {
+    pub(super) async fn perform(&mut self, step: Step) -> Checked<bool> {
         if !self.allows(step) {
             return Ok(false);
         }
@@ -146,7 +146,7 @@ impl Sequence {
             | Action::WithWitness
             | Action::WithPreferredPrimary
             | Action::WithEarlierVersion => {
-                self.choices.push(action);
+                self.setup_choices.push(action);
                 Ok(())
             }
             Action::Setup => self.set_up(number).await,
@@ -160,7 +160,7 @@ impl Sequence {
             Action::ChangeSetting => self.change_setting(number).await,
             Action::RevertSetting => self.revert_setting().await,
             Action::ChangeMode => self.change_mode(number).await,
-            Action::Renew => self.renew().await,
+            Action::Renew => self.renew_certificates().await,
             Action::Upgrade => self.change_version(UpgradeStage::Trial).await,
             Action::GoBack => self.change_version(UpgradeStage::Earlier).await,
             Action::FinishUpgrade => self.finish_upgrade().await,
@@ -192,7 +192,7 @@ impl Sequence {
         if self.members.is_empty() {
             return wrong("the sequence has no setup: begin it with setup:3, for example");
         }
-        note("the final check begins");
+        log_line("the final check begins");
         while self.members.len() < 3 {
             self.grow(true).await?;
         }
@@ -207,13 +207,16 @@ impl Sequence {
     }
 
     /// Stops the holders, and checks their history and the members' logs.
-    pub(super) async fn judge(&mut self) -> Checked<()> {
+    pub(super) async fn check_results(&mut self) -> Checked<()> {
         for holder in std::mem::take(&mut self.holders).into_values() {
             holder.kill().await?;
         }
-        let (operations, is_undecided) =
-            self.books.check().await.or_else(|failure| wrong(format!("the checker refuses the history: {failure}")))?;
-        note(&format!("the history has {operations} operations"));
+        let (operations, is_undecided) = self
+            .reports
+            .check()
+            .await
+            .or_else(|failure| wrong(format!("the checker refuses the history: {failure}")))?;
+        log_line(&format!("the history has {operations} operations"));
         for (host, log) in site::logs() {
             check_log(host, &log)?;
         }
@@ -221,14 +224,14 @@ impl Sequence {
     }
 
     /// Saves the history and the logs.
-    pub(super) fn keep(&self, evidence: &Path) -> std::io::Result<()> {
-        self.books.open().calls.end().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
+    pub(super) fn save_evidence(&self, evidence: &Path) -> std::io::Result<()> {
+        self.reports.open().calls.into_history().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
         site::logs().try_for_each(|(host, log)| fs::write(evidence.join(format!("host-{host}.log")), log))
     }
 
     pub(super) async fn check_service(&mut self) -> Checked<()> {
         let holders: Vec<u64> = self.holders.values().map(Client::number).collect();
-        tokio::try_join!(self.keepers.check(), wait_until_all_granted(&self.books, &holders)).map(drop)
+        tokio::try_join!(self.keepers.check(), wait_until_all_granted(&self.reports, &holders)).map(drop)
     }
 
     pub(super) async fn await_sync(&self) -> Checked<()> {
@@ -246,11 +249,11 @@ impl Sequence {
                 locks: 2,
                 is_calm: true,
                 languages: Languages::default(),
-                books: self.books.clone(),
+                reports: self.reports.clone(),
             };
             self.started_holders += 1;
             let number = self.started_holders;
-            let mut through = self.ground.client_entrance(slot, &mut Dice::new(number));
+            let mut through = self.testbed.client_command_prefix(slot, &mut Dice::new(number));
             through.extend(["env".into(), format!("LOCK_TLS_CERT={ROOT}/locks/lab/tls/lab.crt")]);
             if let Some(old) = self.holders.insert(slot, crew.start(number, slot, number, &through)?) {
                 old.kill().await?;
@@ -261,21 +264,21 @@ impl Sequence {
 
     /// Cuts these members and the first holders off from all other machines.
     pub(super) fn partition_off(&self, members: &[Member]) {
-        note(&format!("members {} are cut off", join_with_commas(members.iter().map(|member| member.id))));
+        log_line(&format!("members {} are cut off", join_with_commas(members.iter().map(|member| member.id))));
         let hosts: Vec<u8> = (1..=HOSTS).collect();
         let clients: Vec<u8> = (0..HOLDERS).map(client_node).chain([HUB]).collect();
         let is_apart = |node| members.iter().any(|it| it.host == node) || clients[..MINORITY_HOLDERS].contains(&node);
         let nodes = Nodes { members: &hosts, clients: &clients };
         let cut = Link { cut: true, ..Link::default() };
         let shape = nodes.with(cut, |from, to| is_apart(from) != is_apart(to));
-        if let Some(network) = self.ground.network() {
-            network.shape(&shape);
+        if let Some(network) = self.testbed.network() {
+            network.set_faults(&shape);
         }
     }
 
     pub(super) fn heal(&self) {
-        note("the partition ends");
-        if let Some(network) = self.ground.network() {
+        log_line("the partition ends");
+        if let Some(network) = self.testbed.network() {
             network.heal();
         }
     }

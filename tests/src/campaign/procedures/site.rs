@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::campaign::ground::{MEMBERS_MAX, SPARES};
 use crate::campaign::network::address;
-use crate::campaign::space::Space;
+use crate::campaign::space::NamespaceFeatures;
 use crate::lab::{Checked, wrong};
 
 pub(super) const ROOT: &str = "/run/site";
@@ -65,7 +65,7 @@ impl Member {
 
     /// Sets or removes a key in the member's configuration. The value is in TOML.
     pub(super) fn configure(self, key: &str, value: Option<&str>) -> Checked<()> {
-        note(&format!("member {}: {key} = {}", self.id, value.unwrap_or("(removed)")));
+        log_line(&format!("member {}: {key} = {}", self.id, value.unwrap_or("(removed)")));
         let file = format!("{ROOT}/host-{}/etc/plumeria/plumeria.toml", self.host);
         let old = fs::read_to_string(&file)?;
         let start = format!("{key} = ");
@@ -85,7 +85,7 @@ impl Member {
 }
 
 /// Creates the operator's machine. Only a process inside the namespaces has a [`Space`].
-pub(super) async fn create(_: Space, current: &Path, earlier: Option<&Path>) -> Checked<()> {
+pub(super) async fn create(_: NamespaceFeatures, current: &Path, earlier: Option<&Path>) -> Checked<()> {
     fs::create_dir_all(format!("{ROOT}/tools"))?;
     fs::write(format!("{ROOT}/tools.sh"), include_str!("tools.sh"))?;
     for (version, directory) in [("current", current), ("earlier", earlier.unwrap_or(current))] {
@@ -102,7 +102,7 @@ echo plumeria:x:0: > new-host/etc/group";
 
 /// Runs a script on the operator's machine, prints the script and its output, and returns the output.
 pub(super) async fn run(script: &str) -> Checked<String> {
-    note(&format!("$ {script}"));
+    log_line(&format!("$ {script}"));
     let mut command = Command::new("sh");
     command.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(ROOT).env_clear();
     command.env("PATH", format!("{ROOT}/tools:{ROOT}/programs:{}", std::env::var("PATH").unwrap_or_default()));
@@ -121,7 +121,7 @@ pub(super) async fn run(script: &str) -> Checked<String> {
 
 /// Prints a transcript line, with a timestamp in the same format as the members' logs.
 #[expect(clippy::disallowed_methods, reason = "the members are real processes")]
-pub(super) fn note(line: &str) {
+pub(super) fn log_line(line: &str) {
     println!("{} {line}", humantime::format_rfc3339_millis(SystemTime::now()));
 }
 

@@ -6,7 +6,7 @@ use lock_client::Mode;
 use tokio::time::Instant;
 
 use super::{BUILD, LOCK, acquire, connect, expect_holder, start};
-use crate::lab::{Blow, Checked, Cluster, views, wrong};
+use crate::lab::{Checked, Cluster, StopSignal, views, wrong};
 
 /// Demonstrates a view change, across which a lock keeps its holder and its token.
 ///
@@ -26,11 +26,11 @@ pub async fn failover(server: &Path) -> Checked<()> {
 
     println!("\nKilling member {} with SIGKILL.", old.primary);
     let killed_at = Instant::now();
-    cluster.stop(old.primary, Blow::Kill).await?;
+    cluster.stop(old.primary, StopSignal::Kill).await?;
     drop(acquire(&bob, "another lock").await?);
     let outage = killed_at.elapsed();
     let next_view = views(old.view + 1..=u64::MAX, cluster.live());
-    let new = cluster.settle(&next_view).await?;
+    let new = cluster.agree_on_state(&next_view).await?;
     println!("Paxos has decided view {}, and both survivors have the same state.", new.view);
     print_views(&cluster).await;
     println!("bob:      was granted another lock {outage:.1?} after the kill");
@@ -50,7 +50,7 @@ pub async fn failover(server: &Path) -> Checked<()> {
 
     println!("\nRestarting member {}.", old.primary);
     cluster.launch(old.primary)?;
-    cluster.settle(&next_view).await?;
+    cluster.agree_on_state(&next_view).await?;
     print_views(&cluster).await;
     Ok(())
 }

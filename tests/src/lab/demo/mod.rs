@@ -25,7 +25,7 @@ const LOCK: &str = "orders/42";
 const BUILD: &str = if cfg!(debug_assertions) { "debug build" } else { "release build" };
 
 /// Starts all members, and returns once they are active.
-async fn start(cluster: &mut Cluster) -> Checked<super::Agreed> {
+async fn start(cluster: &mut Cluster) -> Checked<super::AgreedView> {
     for id in cluster.listed().clone() {
         cluster.launch(id)?;
     }

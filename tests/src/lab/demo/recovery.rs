@@ -14,7 +14,7 @@ use super::{BUILD, acquire, await_counter, connect, expect_holder, start};
 use crate::lab::cluster::{DEADLINE, POLL};
 use crate::lab::durability::SHARED_MEMORY;
 use crate::lab::start_report::number;
-use crate::lab::{Blow, Checked, Cluster, Return, outlives_process, views, wrong};
+use crate::lab::{Checked, Cluster, StartReport, StopSignal, outlives_process, views, wrong};
 
 /// The ranges of locks that are in the backup's snapshot, that are only in its log, and that it misses while it is
 /// down.
@@ -146,7 +146,7 @@ async fn acquire_all(client: &LockClient, locks: Range<u32>) -> Checked<Vec<Lock
 
 /// A member takes a snapshot when it is asked for a backup.
 async fn take_snapshot(cluster: &Cluster, id: u64) -> Checked<()> {
-    cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
+    cluster.agree_on_state(&views(1..=u64::MAX, cluster.live())).await?;
     let began = Instant::now();
     // On a busy machine, a view change can interrupt the request.
     while let Err(error) = lock_client::fetch_backup(&cluster.endpoint(id), None, || Ok(io::sink())).await {
@@ -162,13 +162,13 @@ async fn take_snapshot(cluster: &Cluster, id: u64) -> Checked<()> {
 }
 
 async fn crash(cluster: &mut Cluster, id: u64, crash: Crash) -> Checked<()> {
-    cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
+    cluster.agree_on_state(&views(1..=u64::MAX, cluster.live())).await?;
     if cluster.durability() == Durability::Ring {
         cluster.await_mirrors().await?;
     }
-    cluster.stop(id, Blow::Kill).await?;
+    cluster.stop(id, StopSignal::Kill).await?;
     if crash == Crash::Host {
-        cluster.forget(id)?;
+        cluster.wipe_memory(id)?;
     }
     Ok(())
 }
@@ -193,7 +193,9 @@ async fn restart(cluster: &mut Cluster, id: u64) -> Checked<(String, Duration)> 
 /// A member that still has its log must recover from it, and fetch only the entries that it missed. A member without
 /// one must copy the primary's state.
 fn after_process_crash(log: &str, mode: Durability) -> Checked<Recovery> {
-    let Some(Return { found, caught_up }) = Return::parse(log)? else { return wrong("the member has not caught up") };
+    let Some(StartReport { found, caught_up }) = StartReport::parse(log)? else {
+        return wrong("the member has not caught up");
+    };
     let fetched = Recovery {
         source: "the primary",
         read_bytes: 0,
@@ -242,7 +244,7 @@ async fn promote(cluster: &Cluster, id: u64) -> Checked<()> {
     let began = Instant::now();
     // On a busy machine, a view change can interrupt the request or undo it.
     loop {
-        let primary = cluster.settle(&views(1..=u64::MAX, cluster.live())).await?.primary;
+        let primary = cluster.agree_on_state(&views(1..=u64::MAX, cluster.live())).await?.primary;
         if primary == id {
             return Ok(());
         }

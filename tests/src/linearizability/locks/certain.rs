@@ -124,7 +124,7 @@ struct Grant<'a> {
     operation: &'a Operation,
     exclusive: bool,
     token: u64,
-    returned: u64,
+    returned_at: u64,
 }
 
 /// One lock's history.
@@ -142,7 +142,7 @@ struct LockGrants<'a> {
 impl<'a> LockGrants<'a> {
     fn new(lock: &'a str, view: View, operations: Vec<&'a Operation>) -> Self {
         let mut grants: Vec<_> = operations.iter().filter_map(|operation| grant(operation)).collect();
-        grants.sort_by_key(|grant| grant.returned);
+        grants.sort_by_key(|grant| grant.returned_at);
         let voided = operations.iter().filter_map(|operation| match operation.action {
             Action::ForceRelease { token, now: true } => Some(token),
             _ => None,
@@ -179,10 +179,10 @@ impl<'a> LockGrants<'a> {
             let Operation { session, action, called, .. } = **operation;
             match action {
                 Action::Release { token } => releases.entry((session, token)).or_default().push(called),
-                Action::Downgrade { token } => earliest(&mut downgrades, (session, token), called),
-                Action::Expire => earliest(&mut ended, session, called),
+                Action::Downgrade { token } => keep_earliest(&mut downgrades, (session, token), called),
+                Action::Expire => keep_earliest(&mut ended, session, called),
                 Action::ForceRelease { token, now } if now || self.view == View::Service => {
-                    earliest(&mut forced, token, called);
+                    keep_earliest(&mut forced, token, called);
                 }
                 _ => {}
             }
@@ -191,7 +191,7 @@ impl<'a> LockGrants<'a> {
             times.sort_unstable_by(|one, other| other.cmp(one));
         }
         let mut holds = Vec::new();
-        for Grant { operation, exclusive, token, returned: from } in self.grants.iter().copied() {
+        for Grant { operation, exclusive, token, returned_at: from } in self.grants.iter().copied() {
             let key = (operation.session, token);
             let released = releases.get_mut(&key).and_then(Vec::pop);
             let ends = [released, ended.get(&operation.session).copied(), forced.get(&token).copied()];
@@ -217,7 +217,7 @@ impl<'a> LockGrants<'a> {
         let mut own = BTreeMap::new();
         for grant in by_call {
             let session = grant.operation.session;
-            while let Some(before) = returned.next_if(|before| before.returned < grant.operation.called) {
+            while let Some(before) = returned.next_if(|before| before.returned_at < grant.operation.called) {
                 any.raise(before.operation.session, before.token);
                 if before.exclusive {
                     exclusive.raise(before.operation.session, before.token);
@@ -276,7 +276,7 @@ impl<'a> LockGrants<'a> {
         let mut ends = BTreeMap::new();
         for end in self.operations.iter().filter(|operation| operation.action == Action::Expire) {
             if let Some((returned, _)) = end.returned {
-                earliest(&mut ends, end.session, returned);
+                keep_earliest(&mut ends, end.session, returned);
             }
         }
         for grant in &self.grants {
@@ -295,13 +295,13 @@ fn grant(operation: &Operation) -> Option<Grant<'_>> {
     match (operation.action, &operation.returned) {
         (Action::Acquire { mode }, Some((returned, Answer::Granted { token }))) => {
             let exclusive = mode == Mode::Exclusive;
-            Some(Grant { operation, exclusive, token: *token, returned: *returned })
+            Some(Grant { operation, exclusive, token: *token, returned_at: *returned })
         }
         _ => None,
     }
 }
 
-fn earliest<K: Ord>(times: &mut BTreeMap<K, u64>, key: K, time: u64) {
+fn keep_earliest<K: Ord>(times: &mut BTreeMap<K, u64>, key: K, time: u64) {
     let known = times.entry(key).or_insert(time);
     *known = time.min(*known);
 }

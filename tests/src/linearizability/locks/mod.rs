@@ -50,7 +50,7 @@ pub use starts::Start;
 pub use transfers::{Claim, Transfer};
 
 use super::search::{self, find_valid_order};
-use specification::Placed;
+use specification::AnnotatedOperation;
 
 /// Why a history is invalid or undecided.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -90,8 +90,8 @@ pub fn check(history: &History, view: View) -> Result<(), Violation> {
 /// See [`check`].
 pub fn check_order(history: &History, view: View) -> Result<(), Violation> {
     for (name, operations) in history.locks() {
-        let placed = Placed::all(operations, view);
-        find_valid_order(&format!("lock {name:?}"), Placed::start(&placed), &placed)?;
+        let placed = AnnotatedOperation::all(operations, view);
+        find_valid_order(&format!("lock {name:?}"), AnnotatedOperation::start(&placed), &placed)?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use std::fmt;
 use lock_protocol::Mode;
 
 use super::operation::{Action, Answer, Operation};
-use crate::linearizability::search::Sought;
+use crate::linearizability::search::SearchOperation;
 
 /// Where a history was recorded. See the parent module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub enum View {
 
 /// A session's hold on the lock, or its users' guards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Use {
+struct Holding {
     /// 0 if unknown.
     token: u64,
     exclusive: bool,
@@ -42,27 +42,27 @@ struct Use {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct State {
     /// Keyed by session.
-    uses: BTreeMap<u64, Use>,
+    holdings: BTreeMap<u64, Holding>,
     /// The highest token granted.
-    top: u64,
+    highest_token: u64,
     /// The highest token of an exclusive grant, and its session.
-    exclusive: (u64, u64),
+    highest_exclusive: (u64, u64),
     /// Each session's last token, unless it is lower than the last exclusive one.
-    last: BTreeMap<u64, u64>,
+    last_tokens: BTreeMap<u64, u64>,
     /// Grants that were ended without their holders' knowledge. Their guards do not conflict with
     /// others.
     voided: BTreeSet<u64>,
     /// For each grant that may be ended in this way, the number of its answered operations that have not been placed
     /// yet. After the last one, it no longer matters whether the grant was ended, so the state forgets it and the
     /// search has fewer states to visit.
-    to_come: BTreeMap<u64, u32>,
+    unplaced_operations: BTreeMap<u64, u32>,
     /// Ended sessions that might still be granted something.
     ended: BTreeSet<u64>,
 }
 
 /// An operation with facts from the rest of the history.
 #[derive(Debug)]
-pub(super) struct Placed<'a> {
+pub(super) struct AnnotatedOperation<'a> {
     operation: &'a Operation,
     view: View,
     /// For the end of a session: whether an outstanding request or a guard from that session may follow.
@@ -71,7 +71,7 @@ pub(super) struct Placed<'a> {
     may_be_void: bool,
 }
 
-impl<'a> Placed<'a> {
+impl<'a> AnnotatedOperation<'a> {
     pub(super) fn all(operations: Vec<&'a Operation>, view: View) -> Vec<Self> {
         let mut last_return = BTreeMap::new();
         for operation in operations.iter().filter(|operation| operation.action != Action::Expire) {
@@ -89,7 +89,7 @@ impl<'a> Placed<'a> {
                 Some((_, Answer::Granted { token })) => voids.contains(token),
                 _ => false,
             };
-            Placed { operation, view, matters_later: operation.called <= last, may_be_void }
+            AnnotatedOperation { operation, view, matters_later: operation.called <= last, may_be_void }
         };
         // A user that received no answer has no guard, so it does not matter whether its acquire took effect.
         let is_idle = |operation: &&Operation| {
@@ -100,7 +100,7 @@ impl<'a> Placed<'a> {
     }
 }
 
-impl Placed<'_> {
+impl AnnotatedOperation<'_> {
     /// The initial state.
     pub(super) fn start(all: &[Self]) -> State {
         let may_be_voided = all.iter().filter_map(|placed| match (placed.view, placed.operation.action) {
@@ -108,11 +108,11 @@ impl Placed<'_> {
             _ => None,
         });
         let mut to_come: BTreeMap<u64, u32> = may_be_voided.collect();
-        for token in all.iter().filter_map(Placed::answered_token) {
+        for token in all.iter().filter_map(AnnotatedOperation::answered_token) {
             to_come.entry(token).and_modify(|count| *count += 1);
         }
         to_come.retain(|_, count| *count > 0);
-        State { to_come, ..State::default() }
+        State { unplaced_operations: to_come, ..State::default() }
     }
 
     /// Token of the grant that the operation begins, uses or ends, if its answer is known.
@@ -129,10 +129,11 @@ impl Placed<'_> {
     fn may_change(&self, state: &State) -> bool {
         match self.operation.action {
             Action::Expire | Action::Release { .. } | Action::Downgrade { .. } => {
-                state.uses.contains_key(&self.operation.session)
+                state.holdings.contains_key(&self.operation.session)
             }
             Action::ForceRelease { token, .. } if self.view == View::Users => {
-                state.to_come.contains_key(&token) || state.uses.values().any(|held| held.token == token)
+                state.unplaced_operations.contains_key(&token)
+                    || state.holdings.values().any(|held| held.token == token)
             }
             Action::Acquire { .. } | Action::ForceRelease { .. } => true,
             Action::Inspect => false,
@@ -146,7 +147,7 @@ impl Operation {
     }
 }
 
-impl Sought for Placed<'_> {
+impl SearchOperation for AnnotatedOperation<'_> {
     type State = State;
 
     fn called(&self) -> u64 {
@@ -194,7 +195,7 @@ impl Sought for Placed<'_> {
     }
 }
 
-impl fmt::Display for Placed<'_> {
+impl fmt::Display for AnnotatedOperation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.operation.fmt(f)
     }
@@ -209,7 +210,7 @@ impl State {
                 View::Users => self.serve_user(session, mode, *token),
             },
             None => self.begin_grant(session, mode, 0),
-            Some(Answer::Busy) => view == View::Users || self.uses.keys().any(|other| *other != session),
+            Some(Answer::Busy) => view == View::Users || self.holdings.keys().any(|other| *other != session),
             Some(Answer::Withdrawn) => true,
             Some(_) => false,
         }
@@ -217,15 +218,15 @@ impl State {
 
     fn begin_grant(&mut self, session: u64, mode: Mode, token: u64) -> bool {
         let exclusive = mode == Mode::Exclusive;
-        let holds = self.uses.get(&session).is_some_and(|own| !own.forced);
+        let holds = self.holdings.get(&session).is_some_and(|own| !own.forced);
         let is_late = self.ended.contains(&session) || !self.is_token_high_enough(session, mode, token, View::Service);
         if is_late || holds || !self.admits(session, exclusive) {
             return false;
         }
         // The next grant ends all forced holds.
-        self.uses.retain(|_, other| !other.forced);
-        self.uses.insert(session, Use { token, exclusive, guards: 1, forced: false });
-        self.note(session, exclusive, token);
+        self.holdings.retain(|_, other| !other.forced);
+        self.holdings.insert(session, Holding { token, exclusive, guards: 1, forced: false });
+        self.record_token(session, exclusive, token);
         true
     }
 
@@ -240,63 +241,67 @@ impl State {
         if !self.is_token_high_enough(session, mode, token, View::Users) || !self.admits(session, exclusive) {
             return false;
         }
-        match self.uses.get_mut(&session) {
+        match self.holdings.get_mut(&session) {
             Some(own) if exclusive || own.exclusive || own.token != token => return false,
             Some(own) => own.guards += 1,
             None => {
-                self.uses.insert(session, Use { token, exclusive, guards: 1, forced: false });
+                self.holdings.insert(session, Holding { token, exclusive, guards: 1, forced: false });
             }
         }
-        self.note(session, exclusive, token);
+        self.record_token(session, exclusive, token);
         true
     }
 
     /// One of the expected operations on this grant has been placed.
     fn mark_placed(&mut self, token: u64) {
-        let Some(to_come) = self.to_come.get_mut(&token) else { return };
+        let Some(to_come) = self.unplaced_operations.get_mut(&token) else { return };
         *to_come -= 1;
         if *to_come == 0 {
-            self.to_come.remove(&token);
+            self.unplaced_operations.remove(&token);
             self.voided.remove(&token);
         }
     }
 
     /// Whether the token is as high as the rules require. If not, it is too low in all later states as well.
     fn is_token_high_enough(&self, session: u64, mode: Mode, token: u64, view: View) -> bool {
-        let last = self.last.get(&session).copied().unwrap_or(0);
+        let last = self.last_tokens.get(&session).copied().unwrap_or(0);
         match (view, mode) {
             (View::Service, _) if token == 0 => true,
-            (View::Service, Mode::Exclusive) => token > self.top,
-            (View::Service, Mode::Shared) => token >= self.top && token > self.exclusive.0 && token > last,
+            (View::Service, Mode::Exclusive) => token > self.highest_token,
+            (View::Service, Mode::Shared) => {
+                token >= self.highest_token && token > self.highest_exclusive.0 && token > last
+            }
             (View::Users, _) if self.voided.contains(&token) => true,
             (View::Users, mode) => {
-                let others_are_below = token > self.exclusive.0 || (token, session) == self.exclusive;
-                let is_alone = || self.last.iter().all(|(other, last)| *other == session || *last < token);
-                others_are_below && last <= token && (mode == Mode::Shared || (token >= self.top && is_alone()))
+                let others_are_below = token > self.highest_exclusive.0 || (token, session) == self.highest_exclusive;
+                let is_alone = || self.last_tokens.iter().all(|(other, last)| *other == session || *last < token);
+                others_are_below
+                    && last <= token
+                    && (mode == Mode::Shared || (token >= self.highest_token && is_alone()))
             }
         }
     }
 
     /// Whether no other session holds the lock in a conflicting mode.
     fn admits(&self, session: u64, exclusive: bool) -> bool {
-        let others = self.uses.iter().filter(|(other, _)| **other != session);
+        let others = self.holdings.iter().filter(|(other, _)| **other != session);
         others.into_iter().all(|(_, other)| other.forced || !(exclusive || other.exclusive))
     }
 
-    fn note(&mut self, session: u64, exclusive: bool, token: u64) {
+    fn record_token(&mut self, session: u64, exclusive: bool, token: u64) {
         if token == 0 {
             return;
         }
-        self.top = self.top.max(token);
-        self.last.insert(session, token);
+        self.highest_token = self.highest_token.max(token);
+        self.last_tokens.insert(session, token);
         if exclusive {
-            self.exclusive = (token, session);
-            self.last.retain(|_, last| *last >= token);
+            self.highest_exclusive = (token, session);
+            self.last_tokens.retain(|_, last| *last >= token);
         }
     }
 
     fn release(&mut self, session: u64, token: u64, answer: Option<&Answer>, view: View) -> bool {
-        let own = self.uses.get(&session).copied().filter(|own| own.token == token || own.token == 0);
+        let own = self.holdings.get(&session).copied().filter(|own| own.token == token || own.token == 0);
         let Some(own) = own else {
             // A guard can be dropped even if its session or grant has ended.
             let over = self.ended.contains(&session) || self.voided.contains(&token);
@@ -315,16 +320,16 @@ impl State {
         fits
     }
 
-    fn drop_guard(&mut self, session: u64, own: Use) {
+    fn drop_guard(&mut self, session: u64, own: Holding) {
         if own.guards > 1 {
-            self.uses.insert(session, Use { guards: own.guards - 1, ..own });
+            self.holdings.insert(session, Holding { guards: own.guards - 1, ..own });
         } else {
-            self.uses.remove(&session);
+            self.holdings.remove(&session);
         }
     }
 
     fn downgrade(&mut self, session: u64, token: u64, answer: Option<&Answer>) -> bool {
-        let own = self.uses.get_mut(&session).filter(|own| !own.forced && (own.token == token || own.token == 0));
+        let own = self.holdings.get_mut(&session).filter(|own| !own.forced && (own.token == token || own.token == 0));
         match (own, answer) {
             (Some(own), None | Some(Answer::Done)) => {
                 own.exclusive = false;
@@ -336,7 +341,7 @@ impl State {
     }
 
     fn expire(&mut self, session: u64, matters_later: bool) -> bool {
-        self.uses.remove(&session);
+        self.holdings.remove(&session);
         if matters_later {
             self.ended.insert(session);
         }
@@ -344,13 +349,13 @@ impl State {
     }
 
     fn force_release(&mut self, token: u64, now: bool, answer: Option<&Answer>, view: View) -> bool {
-        let is_meant = |held: &Use| !held.forced && (held.token == token || held.token == 0);
-        let is_held = self.uses.values().any(is_meant);
+        let is_meant = |held: &Holding| !held.forced && (held.token == token || held.token == 0);
+        let is_held = self.holdings.values().any(is_meant);
         let does = match (answer, view) {
             (None, _) => true,
             (Some(Answer::Done), View::Service) => is_held,
             (Some(Answer::NotHeld), View::Service) => {
-                !self.uses.values().any(|held| !held.forced && held.token == token)
+                !self.holdings.values().any(|held| !held.forced && held.token == token)
             }
             // The session may have cached the lock without a user.
             (Some(Answer::Done), View::Users) => true,
@@ -362,16 +367,16 @@ impl State {
         }
         match (view, now) {
             (View::Users, true) => {
-                if self.to_come.contains_key(&token) {
+                if self.unplaced_operations.contains_key(&token) {
                     self.voided.insert(token);
                 }
-                self.uses.retain(|_, held| held.token != token);
+                self.holdings.retain(|_, held| held.token != token);
             }
             // The holder is notified first, and its guards become invalid. Nothing changes until then.
             (View::Users, false) => {}
-            (View::Service, true) => self.uses.retain(|_, held| !is_meant(held)),
+            (View::Service, true) => self.holdings.retain(|_, held| !is_meant(held)),
             (View::Service, false) => {
-                for held in self.uses.values_mut().filter(|held| is_meant(held)) {
+                for held in self.holdings.values_mut().filter(|held| is_meant(held)) {
                     held.forced = true;
                 }
             }
@@ -382,18 +387,18 @@ impl State {
     /// Whether these are the holders. In a history of users, cached locks may also be listed.
     fn holders_match(&self, answer: Option<&Answer>, view: View) -> bool {
         let Some(Answer::Holders(listed)) = answer else { return answer.is_none() };
-        let is_listed = |session: &u64, held: &Use| {
+        let is_listed = |session: &u64, held: &Holding| {
             listed.iter().any(|(other, token, mode)| {
                 let is_it = other == session && (held.token == *token || held.token == 0);
                 is_it && (!held.exclusive || *mode == Mode::Exclusive)
             })
         };
         let is_held = |(session, token, mode): &(u64, u64, Mode)| {
-            self.uses.get(session).is_some_and(|held| {
+            self.holdings.get(session).is_some_and(|held| {
                 (held.token == *token || held.token == 0) && held.exclusive == (*mode == Mode::Exclusive)
             })
         };
-        self.uses.iter().all(|(session, held)| held.forced || is_listed(session, held))
+        self.holdings.iter().all(|(session, held)| held.forced || is_listed(session, held))
             && (view == View::Users || listed.iter().all(is_held))
     }
 }

@@ -7,12 +7,12 @@ use crate::simulator::workload::register::{CommandId, Register};
 impl Invariants {
     /// The highest op that clients know of. Any command sent from now on must come after it.
     pub(crate) fn highest_known_op(&self) -> u64 {
-        self.answered
+        self.highest_answered_op
     }
 
     /// Checks that the command was executed once with this result, after the `horizon` at which it
     /// was sent.
-    pub(crate) fn answered(&self, command: CommandId, horizon: u64, answer: &[u8]) -> Check {
+    pub(crate) fn check_answer(&self, command: CommandId, horizon: u64, answer: &[u8]) -> Check {
         let wrong = |what: String| {
             Err(Violation::new(
                 "an answered command is executed once, in real-time order",
@@ -34,6 +34,6 @@ impl Invariants {
 
     /// Records that a client received an answer.
     pub(crate) fn note_answer(&mut self, answer: &[u8]) {
-        self.answered = self.answered.max(Register::peek(answer).map_or(0, |state| state.op));
+        self.highest_answered_op = self.highest_answered_op.max(Register::peek(answer).map_or(0, |state| state.op));
     }
 }

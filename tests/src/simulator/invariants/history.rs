@@ -9,7 +9,7 @@ use crate::simulator::machine::{Executed, MultipartResults};
 
 impl Invariants {
     /// All replicas execute the same history, and only committed ops.
-    pub(crate) fn executed(&self, who: Identity, executed: Executed) -> Check {
+    pub(crate) fn check_executed(&self, who: Identity, executed: Executed) -> Check {
         match self.ledger.op(executed.op) {
             Some(op) if op.hash == executed.hash => Ok(()),
             found => {
@@ -30,7 +30,7 @@ impl Invariants {
     /// A snapshot taken in parts is the state at its op, even if other ops were executed between the parts.
     pub(crate) fn check_multipart_snapshot(&mut self, who: Identity, parted: MultipartResults) -> Check {
         self.counters.add("snapshots overtaken by ops", parted.overtaken);
-        parted.torn.map_or(Ok(()), |op| {
+        parted.torn_op.map_or(Ok(()), |op| {
             let detail = format!("member {}: the parts of the snapshot at op {op}", who.member);
             Err(Violation::new("a snapshot in parts is the state at its op", detail))
         })

@@ -21,7 +21,7 @@ pub(crate) struct ObservedSession {
     /// others read.
     unflushed: BTreeMap<LockName, (FencingToken, bool)>,
     /// Grants that a revoke asked to release completely, with the number of local users served since then.
-    wanted: BTreeMap<(LockName, FencingToken), u32>,
+    served_since_revoke: BTreeMap<(LockName, FencingToken), u32>,
     /// The boot-clock time in ns by which the client must reattach the session.
     dead_callback_ns: Option<u64>,
 }
@@ -41,7 +41,7 @@ impl ObservedSession {
     pub(crate) fn new(flushes: bool, limits: CacheLimits) -> Self {
         let unflushed = BTreeMap::new();
         let wanted = BTreeMap::new();
-        ObservedSession { flushes, limits, unflushed, wanted, dead_callback_ns: None }
+        ObservedSession { flushes, limits, unflushed, served_since_revoke: wanted, dead_callback_ns: None }
     }
 
     /// Whether the client may evict a cached lock on its own, because it has too many locks or this one has been idle
@@ -52,12 +52,12 @@ impl ObservedSession {
 
     /// Records that a local user acquired the lock. Once other sessions want it, only a limited number of waiting local
     /// users may go first.
-    pub(crate) fn served(&mut self, name: &LockName, grant: GuardKey) -> Check {
+    pub(crate) fn note_served(&mut self, name: &LockName, grant: GuardKey) -> Check {
         if self.flushes {
             let before = self.unflushed.get(name).is_some_and(|(token, writes)| *token == grant.token && *writes);
             self.unflushed.insert(name.clone(), (grant.token, before || grant.mode == Mode::Exclusive));
         }
-        let Some(count) = self.wanted.get_mut(&(name.clone(), grant.token)) else { return Ok(()) };
+        let Some(count) = self.served_since_revoke.get_mut(&(name.clone(), grant.token)) else { return Ok(()) };
         *count += 1;
         if *count > YIELD_STARTS_MAX + 1 {
             let detail = format!("{name}: {count} users were served from {:?} since it was wanted", grant.token);
@@ -68,12 +68,12 @@ impl ObservedSession {
 
     /// Handles a keep-alive answer that lists all notices. Any revoke that it does not repeat is over.
     pub(crate) fn retain_revokes(&mut self, notices: &[Notice]) {
-        self.wanted.retain(|(wanted, of), _| {
+        self.served_since_revoke.retain(|(wanted, of), _| {
             notices.iter().any(|it| matches!(it, Notice::Revoke { name, token, .. } if (name, token) == (wanted, of)))
         });
     }
 
-    pub(crate) fn flushed(&mut self, name: &LockName, token: FencingToken) {
+    pub(crate) fn note_flushed(&mut self, name: &LockName, token: FencingToken) {
         if self.unflushed.get(name).is_some_and(|(used, _)| *used == token) {
             self.unflushed.remove(name);
         }
@@ -81,12 +81,12 @@ impl ObservedSession {
 
     /// Checks the requests that the client sends. It must not release a lock that was used but not flushed, unless an
     /// operator took the lock away.
-    pub(crate) fn submits(&mut self, session: &SimulatedClient, submission: &Submission) -> Check {
+    pub(crate) fn check_submission(&mut self, session: &SimulatedClient, submission: &Submission) -> Check {
         for request in &submission.requests {
             let (Command::Release { name, token, .. } | Command::Downgrade { name, token }) = &request.command else {
                 continue;
             };
-            let is_forced = *token <= forced(session, name);
+            let is_forced = *token <= last_forced_token(session, name);
             let is_release = matches!(request.command, Command::Release { .. });
             let unflushed =
                 self.unflushed.get(name).is_some_and(|(used, writes)| used == token && (is_release || *writes));
@@ -96,10 +96,10 @@ impl ObservedSession {
             }
             // The client may forget the forced release, and answer a late revoke with another release.
             if is_forced {
-                self.flushed(name, *token);
+                self.note_flushed(name, *token);
             }
             if is_release {
-                self.wanted.remove(&(name.clone(), *token));
+                self.served_since_revoke.remove(&(name.clone(), *token));
             }
             // The request refers to a later grant, so an upgrade has ended the shared one, which needs no flush.
             if self.unflushed.get(name).is_some_and(|(used, writes)| used < token && !writes) {
@@ -115,7 +115,7 @@ impl ObservedSession {
     }
 
     /// Called when the client attaches the session. Returns whether it had to because a notice was missing.
-    pub(crate) fn attaches(&mut self) -> bool {
+    pub(crate) fn note_attach(&mut self) -> bool {
         self.dead_callback_ns.take().is_some()
     }
 
@@ -141,9 +141,9 @@ impl Invariants {
         for Request { number, command } in &submission.requests {
             let Command::AcquireAll { set } = command else { continue };
             let has_used = |name: &LockName| {
-                let own = self.locks.held_grants.of(session.id(), name).filter(|own| own.acquire != *number);
+                let own = self.locks.held_grants.grant_of(session.id(), name).filter(|own| own.acquire != *number);
                 let used = conduct.unflushed.get(name).map(|(used, _)| *used);
-                own.is_some_and(|own| Some(own.token) == used && own.token > forced(session, name))
+                own.is_some_and(|own| Some(own.token) == used && own.token > last_forced_token(session, name))
             };
             if let Some((name, _)) = set.iter().find(|(name, _)| has_used(name)) {
                 let detail = format!("session {}: {command:?}, and {name} is used and not flushed", session.id());
@@ -167,9 +167,10 @@ impl Invariants {
         let mut owed = Vec::new();
         for notice in notices {
             let Notice::Revoke { name, token, target } = notice else { continue };
-            if target.is_none() && self.locks.held_grants.of(session.id(), name).is_some_and(|own| own.token == *token)
+            if target.is_none()
+                && self.locks.held_grants.grant_of(session.id(), name).is_some_and(|own| own.token == *token)
             {
-                conduct.wanted.entry((name.clone(), *token)).or_default();
+                conduct.served_since_revoke.entry((name.clone(), *token)).or_default();
             }
             let about = notices.iter().filter(|other| other.name() == Some(name));
             // Whether the lock is idle, whether the client knows of no grant for it, and when it was last used.
@@ -196,7 +197,7 @@ impl Invariants {
     /// Whether the notice may concern the grant that the client knows about, which could be one that an operator has
     /// already ended.
     fn is_about(&self, session: SessionId, notice: &Notice) -> bool {
-        let own = notice.name().and_then(|name| self.locks.held_grants.of(session, name));
+        let own = notice.name().and_then(|name| self.locks.held_grants.grant_of(session, name));
         match notice {
             Notice::Revoke { token, .. } => own.is_none_or(|own| own.token == *token),
             _ => true,
@@ -240,6 +241,6 @@ pub(crate) fn check_obligations(
 }
 
 /// The newest grant of that lock that the client knows was released by force.
-fn forced(session: &SimulatedClient, name: &LockName) -> FencingToken {
+fn last_forced_token(session: &SimulatedClient, name: &LockName) -> FencingToken {
     session.look(name, CachedLock::forced).unwrap_or(FencingToken(0))
 }

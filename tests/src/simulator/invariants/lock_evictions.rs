@@ -6,7 +6,7 @@
 use lock_protocol::{Evicted, Outcome, Published, Request, SessionId};
 use lock_server::machine::{Op, Reply};
 
-use super::lock_truth::Seen;
+use super::lock_truth::CommittedOp;
 use super::{Check, Invariants, Violation, ensure};
 
 const EVICTED_KEEPS_LOCKS: &str = "an evicted session keeps what it has until its lease ends";
@@ -14,12 +14,18 @@ const EVICTED_KEEPS_LOCKS: &str = "an evicted session keeps what it has until it
 impl Invariants {
     /// Checks the answer to an `Evict`. One op can only end a limited number of waits, but simulated sessions stay
     /// below that limit, so this check expects all their waits to end.
-    pub(super) fn evicted(&mut self, seen: &Seen<'_>, session: SessionId, now: bool, answer: Evicted) -> Check {
+    pub(super) fn check_eviction(
+        &mut self,
+        seen: &CommittedOp<'_>,
+        session: SessionId,
+        now: bool,
+        answer: Evicted,
+    ) -> Check {
         let truth = &mut self.locks;
         let detail = || format!("op {}: session {session}, now {now}: {answer:?}", seen.op);
         let is_right = truth.sessions.contains_key(&session) == (answer != Evicted::NotFound)
-            && seen.machine.lives(session) == matches!(answer, Evicted::Ending { .. })
-            && !(now && seen.machine.lives(session));
+            && seen.machine.is_live(session) == matches!(answer, Evicted::Ending { .. })
+            && !(now && seen.machine.is_live(session));
         ensure(is_right, "an eviction reports what became of the session", detail)?;
         match answer {
             Evicted::NotFound => {}
@@ -30,8 +36,12 @@ impl Invariants {
             }
             Evicted::Ended => {
                 let holds = truth.held_grants.held.values().any(|holders| holders.contains_key(&session));
-                let mut turns =
-                    truth.retained.dead.values().filter(|dead| !dead.locks.is_empty()).filter_map(|dead| dead.turn);
+                let mut turns = truth
+                    .retained
+                    .dead
+                    .values()
+                    .filter(|dead| !dead.locks.is_empty())
+                    .filter_map(|dead| dead.recoverer);
                 // A session that was evicted earlier may have lost its recovery. No effect reports that until the
                 // recovery is assigned to another session, so its entry in `turns` may be stale.
                 let recovers = turns.any(|(to, _)| to == session) && !truth.evicted.contains(&session);
@@ -48,7 +58,7 @@ impl Invariants {
     }
 
     /// Checks that an evicted session's requests and renewals fail, and that only a tick or an operator ends it.
-    pub(super) fn evicted_are_not_served(&self, seen: &Seen<'_>, op: &Op, reply: &Reply) -> Check {
+    pub(super) fn evicted_are_not_served(&self, seen: &CommittedOp<'_>, op: &Op, reply: &Reply) -> Check {
         let evicted = &self.locks.evicted;
         let detail = || format!("op {}: {op:?} is answered {reply:?}", seen.op);
         let is_served = match (op, reply) {
@@ -63,7 +73,7 @@ impl Invariants {
         };
         ensure(!is_served, "an evicted session is not served", detail)?;
         let may_end = matches!(op, Op::Tick { .. } | Op::Evict { .. });
-        ensure(may_end || evicted.iter().all(|session| seen.machine.lives(*session)), EVICTED_KEEPS_LOCKS, detail)
+        ensure(may_end || evicted.iter().all(|session| seen.machine.is_live(*session)), EVICTED_KEEPS_LOCKS, detail)
     }
 
     /// Checks that a session chosen for a lock, a permit or a recovery has not been evicted.
@@ -72,11 +82,11 @@ impl Invariants {
         ensure(!self.locks.evicted.contains(&session), "an evicted session is never chosen", detail)
     }
 
-    pub(super) fn withdrawn(&mut self, session: SessionId, request: &Request, outcome: &Outcome) -> Check {
+    pub(super) fn check_withdrawal(&mut self, session: SessionId, request: &Request, outcome: &Outcome) -> Check {
         let truth = &mut self.locks;
         let acquire = (session, request.number);
         let holds = |name| {
-            let grant = truth.held_grants.of(session, name);
+            let grant = truth.held_grants.grant_of(session, name);
             grant.is_some_and(|grant| grant.acquire == request.number && grant.withheld_until_us.is_none())
         };
         let is_granted = request.command.names().all(holds) || truth.permits.is_granted(acquire);

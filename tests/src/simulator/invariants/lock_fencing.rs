@@ -7,7 +7,7 @@ use super::{Check, Invariants, Violation};
 
 impl Invariants {
     /// The resource rejected a token, so its grant must have ended.
-    pub(crate) fn refused_token(&self, session: SessionId, name: &LockName, token: FencingToken) -> Check {
+    pub(crate) fn rejected_token(&self, session: SessionId, name: &LockName, token: FencingToken) -> Check {
         let Some(machine) = self.ledger.reference().locks() else { return Ok(()) };
         let QueryAnswer::Inspect(entry) = machine.on_read(&Query::Inspect { name: name.clone() }) else {
             return Ok(());

@@ -12,7 +12,7 @@ use lock_protocol::{
 };
 use lock_server::machine::{Effect, Reply};
 
-use super::lock_truth::{Granted, Seen};
+use super::lock_truth::{CommittedOp, Granted};
 use super::{Check, Invariants, Violation};
 
 /// A session's hold on a lock.
@@ -37,11 +37,11 @@ pub(crate) struct HeldGrants {
     /// Sessions that were evicted without waiting. All their grants count as voided.
     pub(super) voided_sessions: BTreeSet<SessionId>,
     /// Executed requests. A repeated request changes nothing.
-    pub(super) done: BTreeSet<(SessionId, RequestNumber)>,
+    pub(super) executed: BTreeSet<(SessionId, RequestNumber)>,
 }
 
 impl HeldGrants {
-    pub(super) fn of(&self, session: SessionId, name: &LockName) -> Option<&HeldGrant> {
+    pub(super) fn grant_of(&self, session: SessionId, name: &LockName) -> Option<&HeldGrant> {
         self.held.get(name)?.get(&session)
     }
 
@@ -99,7 +99,7 @@ impl Invariants {
     /// A release ends exactly the grant that it refers to, and so does an upgrade. A cancelled acquire holds nothing.
     pub(super) fn check_release(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         session: SessionId,
         number: RequestNumber,
         command: &Command,
@@ -107,9 +107,9 @@ impl Invariants {
     ) -> Check {
         let held_grants = &mut self.locks.held_grants;
         let name = command.name();
-        let own = held_grants.of(session, name).copied();
+        let own = held_grants.grant_of(session, name).copied();
         let wrong = |rule| Err(Violation::new(rule, format!("{command:?} of {session}: {outcome:?}, it has {own:?}")));
-        let is_executed = *outcome != Outcome::SessionGone && held_grants.done.insert((session, number));
+        let is_executed = *outcome != Outcome::SessionGone && held_grants.executed.insert((session, number));
         match (command, outcome) {
             (Command::Release { token, .. }, Outcome::Released { .. }) if is_executed => {
                 let key = (session, name.clone());
@@ -183,7 +183,12 @@ impl Invariants {
     }
 
     /// A forced release ends exactly the grants that it refers to.
-    pub(super) fn forced(&mut self, seen: &Seen<'_>, force: &ForceRelease, ended: &[ForcedGrant]) -> Check {
+    pub(super) fn check_forced_release(
+        &mut self,
+        seen: &CommittedOp<'_>,
+        force: &ForceRelease,
+        ended: &[ForcedGrant],
+    ) -> Check {
         let ForceRelease { name, token, now } = force;
         let time_us = seen.machine.service_time_us();
         let holders = self.locks.held_grants.held.get(name).into_iter().flatten();
@@ -198,7 +203,7 @@ impl Invariants {
             let session = held_grant.session;
             self.counters.hit(if *now { "grants ended by force at once" } else { "grants ended by force" });
             let lease_us = self.locks.leases.lease_us(session);
-            if let Some(own) = self.locks.held_grants.of(session, name).copied() {
+            if let Some(own) = self.locks.held_grants.grant_of(session, name).copied() {
                 self.locks.held_grants.unconfirmed.insert((session, name.clone()), (*token, own.acquire));
             }
             if *now {
@@ -244,17 +249,17 @@ impl Invariants {
         Ok(())
     }
 
-    pub(super) fn swept(&mut self, seen: &Seen<'_>) {
+    pub(super) fn note_sweep(&mut self, seen: &CommittedOp<'_>) {
         let time_us = seen.machine.service_time_us();
         self.locks.held_grants.unblock_expired(time_us);
     }
 
     /// A revoke refers to a grant that its session holds.
-    pub(super) fn revokes_match_grants(&self, seen: &Seen<'_>) -> Check {
+    pub(super) fn revokes_match_grants(&self, seen: &CommittedOp<'_>) -> Check {
         for effect in &seen.effects {
             let Effect::Revoke { revoke, .. } = effect else { continue };
             let lives = self.locks.sessions.contains_key(&revoke.session);
-            let own = self.locks.held_grants.of(revoke.session, &revoke.name);
+            let own = self.locks.held_grants.grant_of(revoke.session, &revoke.name);
             if lives && own.is_none_or(|own| own.token != revoke.token) {
                 return Err(Violation::new(
                     "a revoke names a grant of its session",

@@ -13,7 +13,7 @@ use crate::simulator::world::World;
 
 /// What the checks have seen of one guard.
 #[derive(Debug, Default)]
-pub(crate) struct Sight {
+pub(crate) struct ObservedGuard {
     is_suspended: bool,
     is_lost: bool,
     /// The true time at which the log ended the grant, in µs.
@@ -29,7 +29,7 @@ impl World {
         for client in &mut self.locks.clients {
             let Some(session) = client.session() else { continue };
             for (guard, sight) in client.users.iter_mut().flat_map(User::guards_mut) {
-                let own = self.invariants.locks.held_grants.of(session, guard.name());
+                let own = self.invariants.locks.held_grants.grant_of(session, guard.name());
                 let is_held = own.is_some_and(|own| own.token == guard.peek_token() && own.withheld_until_us.is_none());
                 if !is_held || self.invariants.locks.evicted.contains(&session) {
                     sight.ended_at.get_or_insert(self.now);

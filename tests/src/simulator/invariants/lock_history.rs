@@ -28,7 +28,7 @@ struct Guard {
     grant: GuardKey,
     first_valid: u64,
     last_valid: u64,
-    is_there: bool,
+    is_present: bool,
 }
 
 impl LockHistory {
@@ -47,7 +47,7 @@ impl LockHistory {
         });
         match known {
             Some(guard) => {
-                guard.is_there = true;
+                guard.is_present = true;
                 guard.last_valid = if is_valid { now } else { guard.last_valid };
             }
             None if is_valid => {
@@ -64,7 +64,7 @@ impl LockHistory {
                     grant,
                     first_valid: now,
                     last_valid: now,
-                    is_there: true,
+                    is_present: true,
                 });
             }
             None => {}
@@ -74,7 +74,7 @@ impl LockHistory {
     /// Records guards that have disappeared. If they were released by force, they may have overlapped with others.
     fn note_gone(&mut self, now: u64, client: usize, is_forced: impl Fn(&Guard) -> bool) {
         let LockHistory { history, guards } = self;
-        for guard in guards.extract_if(.., |guard| guard.client == client && !guard.is_there) {
+        for guard in guards.extract_if(.., |guard| guard.client == client && !guard.is_present) {
             let token = guard.grant.token.0;
             let session = guard.session.0;
             // A forced release need not wait for the holder, so the holder's guard may have appeared valid at the same
@@ -99,7 +99,7 @@ impl World {
         let it = &self.locks.clients[client];
         let seen = &mut self.invariants.locks.history;
         for guard in seen.guards.iter_mut().filter(|guard| guard.client == client) {
-            guard.is_there = false;
+            guard.is_present = false;
         }
         if let Some(opened) = it.opened() {
             let clocks = it.clock.read(now);
@@ -134,7 +134,8 @@ impl World {
     fn record_tickets(&mut self) {
         let truth = &mut self.invariants.locks;
         let tickets = self.locks.tickets.lock();
-        let is_forced = |from| truth.parkings.values().any(|parking| parking.is_forced && parking.from.0 == from);
+        let is_forced =
+            |from| truth.parkings.values().any(|parking| parking.is_forced && parking.sender_token.0 == from);
         for (name, transfer) in tickets.transfers.iter().filter(|(_, transfer)| !is_forced(transfer.from)) {
             truth.history.history.add_transfer(name.as_str(), *transfer);
         }
@@ -184,7 +185,7 @@ mod tests {
         }
         for client in 0..2 {
             for guard in &mut seen.guards {
-                guard.is_there = false;
+                guard.is_present = false;
             }
             seen.note_gone(50, client, |_| is_forced);
         }

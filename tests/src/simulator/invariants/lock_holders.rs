@@ -4,14 +4,14 @@
 use lock_client::cores::GuardKey;
 use lock_protocol::{LockName, Mode, Query, QueryAnswer, SessionId};
 
-use super::lock_truth::Seen;
+use super::lock_truth::CommittedOp;
 use super::{Check, Invariants, Violation};
 use crate::simulator::workload::locks::users::User;
 use crate::simulator::world::World;
 
 impl Invariants {
     /// Checks the holders in the lock table.
-    pub(super) fn holders_agree(&self, seen: &Seen<'_>, name: &LockName) -> Check {
+    pub(super) fn holders_agree(&self, seen: &CommittedOp<'_>, name: &LockName) -> Check {
         let QueryAnswer::Inspect(entry) = seen.machine.on_read(&Query::Inspect { name: name.clone() }) else {
             return Ok(());
         };

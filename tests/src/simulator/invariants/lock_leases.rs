@@ -12,7 +12,7 @@ use lock_protocol::{LEASE_MAX, RequestNumber, SessionId};
 use lock_server::machine::level;
 
 use super::lock_grants::cap_us;
-use super::lock_truth::{LockModel, Seen};
+use super::lock_truth::{CommittedOp, LockModel};
 use super::{Check, Invariants, Violation};
 use crate::simulator::dice::MILLION;
 use crate::simulator::world::World;
@@ -31,7 +31,7 @@ struct Lease {
 /// The leases of all live sessions, and service time.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    of: BTreeMap<SessionId, Lease>,
+    by_session: BTreeMap<SessionId, Lease>,
     time_us: u64,
     /// True time at which the last tick was closed, and service time after it, if known.
     pub(super) last_tick: Option<(u64, u64)>,
@@ -40,15 +40,15 @@ pub(crate) struct Leases {
 impl Leases {
     pub(super) fn opened(&mut self, session: SessionId, length_us: u64) {
         let deadline_us = self.time_us + length_us + cap_us(length_us);
-        self.of.insert(session, Lease { length_us, deadline_us });
+        self.by_session.insert(session, Lease { length_us, deadline_us });
     }
 
     pub(super) fn ended(&mut self, session: SessionId) {
-        self.of.remove(&session);
+        self.by_session.remove(&session);
     }
 
     pub(super) fn lease_us(&self, session: SessionId) -> u64 {
-        self.of.get(&session).map_or(0, |lease| lease.length_us)
+        self.by_session.get(&session).map_or(0, |lease| lease.length_us)
     }
 }
 
@@ -57,7 +57,7 @@ impl Invariants {
     /// that all other sessions that asked were renewed.
     pub(super) fn leases_at_tick(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         keep_alives: &[(SessionId, RequestNumber)],
         gone: &[SessionId],
     ) -> Check {
@@ -75,17 +75,17 @@ impl Invariants {
             self.postpone(time_us - before_us);
         }
         let leases = &mut self.locks.leases;
-        for (session, lease) in &leases.of {
+        for (session, lease) in &leases.by_session {
             let nonce = self.locks.sessions.get(session).copied().unwrap_or_default();
             let lives = seen.machine.is_opened_by(*session, nonce)
-                || (self.locks.parkings.contains_key(session) && seen.machine.lives(*session));
+                || (self.locks.parkings.contains_key(session) && seen.machine.is_live(*session));
             if lives != (lease.deadline_us > time_us) {
                 let detail = format!("session {session} lives: {lives}, at {time_us} µs with {lease:?}");
                 return Err(Violation::new("a session lives exactly as long as its lease", detail));
             }
         }
         for (session, _) in keep_alives.iter().filter(|(session, _)| !gone.contains(session)) {
-            if let Some(lease) = leases.of.get_mut(session) {
+            if let Some(lease) = leases.by_session.get_mut(session) {
                 lease.deadline_us = lease.deadline_us.max(time_us + lease.length_us);
             }
         }
@@ -96,7 +96,7 @@ impl Invariants {
     fn postpone(&mut self, added_us: u64) {
         let LockModel { leases, held_grants, permits, retained, .. } = &mut self.locks;
         let excess_us = |lease_us| added_us.saturating_sub(cap_us(lease_us));
-        for lease in leases.of.values_mut().filter(|lease| excess_us(lease.length_us) > 0) {
+        for lease in leases.by_session.values_mut().filter(|lease| excess_us(lease.length_us) > 0) {
             lease.deadline_us += excess_us(lease.length_us);
             self.counters.hit("leases postponed by a long tick");
         }
@@ -124,13 +124,13 @@ impl World {
         let clocks = it.clock.read(self.now);
         let left_ns = left.as_nanos() as u64;
         let leases = &self.invariants.locks.leases;
-        let (Some(lease), Some((closed_at, time_us))) = (leases.of.get(&session), leases.last_tick) else {
+        let (Some(lease), Some((closed_at, time_us))) = (leases.by_session.get(&session), leases.last_tick) else {
             return Ok(());
         };
         if left_ns == 0 {
             return Ok(());
         }
-        let counts_until = self.now + it.clock.until(self.now, clocks.boot_ns + left_ns);
+        let counts_until = self.now + it.clock.time_until(self.now, clocks.boot_ns + left_ns);
         let rate_max = self.invariants.locks.rate_max.max(MILLION);
         let ends_at = closed_at + lease.deadline_us.saturating_sub(time_us) * MILLION / rate_max;
         if counts_until > ends_at + SLACK_US {

@@ -12,7 +12,7 @@ use lock_server::machine::Effect;
 
 use super::lock_grants::cap_us;
 use super::lock_leases::SLACK_US;
-use super::lock_truth::Seen;
+use super::lock_truth::CommittedOp;
 use super::{Check, Invariants, Violation};
 use crate::simulator::world::World;
 
@@ -79,7 +79,7 @@ impl PermitModel {
         self.permits.values_mut().filter_map(|permit| Some((permit.acquire.0, permit.blocked_until_us.as_mut()?)))
     }
 
-    pub(super) fn swept(&mut self, time_us: u64) {
+    pub(super) fn note_sweep(&mut self, time_us: u64) {
         self.permits.retain(|_, permit| permit.blocked_until_us.is_none_or(|until_us| until_us > time_us));
     }
 }
@@ -87,7 +87,7 @@ impl PermitModel {
 impl Invariants {
     pub(super) fn permit_requested(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         session: SessionId,
         request: &Request,
         outcome: &Outcome,
@@ -120,7 +120,7 @@ impl Invariants {
     }
 
     /// Checks the grants to waiters. Call this after recording what the op ended.
-    pub(super) fn permits_granted(&mut self, seen: &Seen<'_>) -> Check {
+    pub(super) fn permits_granted(&mut self, seen: &CommittedOp<'_>) -> Check {
         for effect in &seen.effects {
             if let Effect::Permit { session, notice: Notice::PermitGranted { acquire, token, slot } } = *effect {
                 self.counters.hit("permits granted to waiters");
@@ -153,7 +153,12 @@ impl Invariants {
         Ok(())
     }
 
-    pub(super) fn permit_forced(&mut self, seen: &Seen<'_>, force: &ForceRelease, ended: &[ForcedGrant]) -> Check {
+    pub(super) fn permit_forced(
+        &mut self,
+        seen: &CommittedOp<'_>,
+        force: &ForceRelease,
+        ended: &[ForcedGrant],
+    ) -> Check {
         let truth = &mut self.locks.permits;
         let meant =
             truth.permits.get_mut(&force.token).filter(|permit| permit.name == force.name && permit.slot.is_some());

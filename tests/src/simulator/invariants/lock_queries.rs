@@ -3,11 +3,11 @@
 
 use lock_protocol::{ForcedGrant, LockEntry, LockName, Query, QueryAnswer, SessionId};
 
-use super::lock_truth::Seen;
+use super::lock_truth::CommittedOp;
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
-    pub(super) fn query_answered(&mut self, seen: &Seen<'_>, query: &Query, answer: &QueryAnswer) -> Check {
+    pub(super) fn query_answered(&mut self, seen: &CommittedOp<'_>, query: &Query, answer: &QueryAnswer) -> Check {
         let is_right = match (query, answer) {
             (Query::Locks { prefix, after, limit }, QueryAnswer::Locks { entries, more }) => {
                 self.counters.add("entries on pages", entries.len() as u64);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lock_protocol::{Amounts, Command, Marked, Outcome, Published, RequestNumber, SessionId};
 use lock_server::machine::{Op, Reply};
 
-use super::lock_truth::Seen;
+use super::lock_truth::CommittedOp;
 use super::{Check, Invariants, ensure};
 
 /// Lock entries charged for a place in a queue, and for a permit.
@@ -25,7 +25,7 @@ pub(super) struct Quotas {
     /// Each owner's usage after the previous op.
     used: BTreeMap<String, Amounts<u64>>,
     /// Requests that a quota has rejected. A retry gets the same answer.
-    refused: BTreeSet<(SessionId, RequestNumber)>,
+    rejected: BTreeSet<(SessionId, RequestNumber)>,
 }
 
 /// What an op asked of a quota.
@@ -34,16 +34,16 @@ struct Demand<'a> {
     resource: fn(&Amounts<u64>) -> u64,
     quota: u64,
     /// The most units that the op can need, which is 0 for a retry or a release.
-    needs: u64,
+    max_units: u64,
     /// Units that it may take beyond the quota.
-    extra: u64,
+    extra_units: u64,
     /// The name of the counter, if the quota rejected the op.
-    refusal: Option<&'static str>,
+    rejection_counter: Option<&'static str>,
 }
 
 impl Invariants {
     /// Call this before the other checks record the op.
-    pub(super) fn quotas_hold(&mut self, seen: &Seen<'_>, op: &Op, reply: &Reply) -> Check {
+    pub(super) fn quotas_hold(&mut self, seen: &CommittedOp<'_>, op: &Op, reply: &Reply) -> Check {
         let quotas = &mut self.locks.quotas;
         if let (Op::OpenAs { owner, .. }, Reply::Opened(opened)) = (op, reply) {
             quotas.owners.entry(opened.session).or_insert_with(|| owner.clone());
@@ -52,7 +52,15 @@ impl Invariants {
             return Ok(());
         }
         let after: BTreeMap<_, _> = seen.machine.usage(None).map(|(owner, used)| (owner.to_owned(), used)).collect();
-        if let Some(Demand { owner, resource, quota, needs, extra, refusal }) = self.demand(op, reply) {
+        if let Some(Demand {
+            owner,
+            resource,
+            quota,
+            max_units: needs,
+            extra_units: extra,
+            rejection_counter: refusal,
+        }) = self.demand(op, reply)
+        {
             let [before, after] = [&self.locks.quotas.used, &after].map(|used| used.get(owner).map_or(0, resource));
             let detail =
                 || format!("op {}: {op:?} is answered {reply:?}; '{owner}' had {before} and has {after}", seen.op);
@@ -63,15 +71,15 @@ impl Invariants {
                 self.counters.hit(counter);
             }
         }
-        if let (Op::RequestWithin { session, request, .. }, true) = (op, is_refused(reply)) {
-            self.locks.quotas.refused.insert((*session, request.number));
+        if let (Op::RequestWithin { session, request, .. }, true) = (op, is_rejected(reply)) {
+            self.locks.quotas.rejected.insert((*session, request.number));
         }
         self.locks.quotas.used = after;
         Ok(())
     }
 
     /// Checks a transfer or claim. Call this before [`Invariants::quotas_hold`].
-    pub(super) fn check_entry_quota(&self, seen: &Seen<'_>, session: SessionId, quota: Option<u64>) -> Check {
+    pub(super) fn check_entry_quota(&self, seen: &CommittedOp<'_>, session: SessionId, quota: Option<u64>) -> Check {
         let Quotas { owners, used, .. } = &self.locks.quotas;
         let (Some(owner), Some(quota)) = (owners.get(&session).filter(|owner| !owner.is_empty()), quota) else {
             return Ok(());
@@ -85,7 +93,7 @@ impl Invariants {
 
     fn demand<'a>(&'a self, op: &'a Op, reply: &Reply) -> Option<Demand<'a>> {
         let truth = &self.locks;
-        let refusal = |counter| is_refused(reply).then_some(counter);
+        let refusal = |counter| is_rejected(reply).then_some(counter);
         // Sessions without an owner do not share their lock entries.
         let entries = |session, quota: &u64, needs, counter| {
             let owner = truth.quotas.owners.get(session).filter(|owner| !owner.is_empty())?;
@@ -93,9 +101,9 @@ impl Invariants {
                 owner,
                 resource: |used| used.lock_entries,
                 quota: *quota,
-                needs,
-                extra: 0,
-                refusal: refusal(counter),
+                max_units: needs,
+                extra_units: 0,
+                rejection_counter: refusal(counter),
             })
         };
         match op {
@@ -103,10 +111,14 @@ impl Invariants {
                 owner,
                 resource: |used| used.sessions,
                 quota: *quota,
-                needs: u64::from(truth.sessions.values().all(|nonce| *nonce != open.open.nonce)),
+                max_units: u64::from(truth.sessions.values().all(|nonce| *nonce != open.open.nonce)),
                 // A client may exceed the quota to recover its group.
-                extra: if open.options.recovery.is_some() && !truth.retained.dead.is_empty() { *quota } else { 0 },
-                refusal: refusal("sessions refused by a quota"),
+                extra_units: if open.options.recovery.is_some() && !truth.retained.dead.is_empty() {
+                    *quota
+                } else {
+                    0
+                },
+                rejection_counter: refusal("sessions refused by a quota"),
             }),
             Op::BeginRun { run, owner, quota: Some(quota) } => {
                 let known = truth.runs.get(&run.mark.name);
@@ -114,17 +126,21 @@ impl Invariants {
                     owner,
                     resource: |used| used.marks,
                     quota: *quota,
-                    needs: u64::from(known.is_none()),
+                    max_units: u64::from(known.is_none()),
                     // A job that has no owner is assigned one, and a quota never blocks an existing job.
-                    extra: if known.is_some_and(|known| known.owner.is_empty()) { truth.runs.len() as u64 } else { 0 },
-                    refusal: refusal("marks refused by a quota"),
+                    extra_units: if known.is_some_and(|known| known.owner.is_empty()) {
+                        truth.runs.len() as u64
+                    } else {
+                        0
+                    },
+                    rejection_counter: refusal("marks refused by a quota"),
                 })
             }
             Op::PublishWithin { publish, quota } => {
                 entries(&publish.session, quota, VALUE_ENTRIES, "values refused by a quota")
             }
             Op::RequestWithin { session, request, quota, .. }
-                if !truth.quotas.refused.contains(&(*session, request.number)) =>
+                if !truth.quotas.rejected.contains(&(*session, request.number)) =>
             {
                 let is_repeated = truth.granted.contains_key(&(*session, request.number))
                     || truth.waiting(request.command.name(), *session, request.number).is_some();
@@ -141,7 +157,7 @@ impl Invariants {
     }
 
     /// Each owner's usage is the sum of what its sessions hold, plus its marks.
-    pub(super) fn check_usage_totals(&self, seen: &Seen<'_>) -> Check {
+    pub(super) fn check_usage_totals(&self, seen: &CommittedOp<'_>) -> Check {
         const RULE: &str = "an owner is charged for exactly what it has";
         let truth = &self.locks;
         if truth.quotas.owners.is_empty() {
@@ -175,7 +191,7 @@ impl Invariants {
 }
 
 /// Whether a quota rejected the op.
-fn is_refused(reply: &Reply) -> bool {
+fn is_rejected(reply: &Reply) -> bool {
     let is_quota = |limit: &str| limit.starts_with("the quota ");
     match reply {
         Reply::Refused(limit)

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use lock_protocol::{DeadSession, RecoveryAnswer, RecoveryReport, RecoveryStep, RecoveryToken, SessionId};
 use lock_server::machine::Op;
 
-use super::lock_truth::Seen;
+use super::lock_truth::CommittedOp;
 use super::{Check, Invariants, Violation};
 
 /// Finished recovery hooks: recovering session, dead session, recovery right.
@@ -21,7 +21,7 @@ impl Invariants {
     /// The recovery right goes to a live session in the group, and only while there is something to recover.
     pub(super) fn recovery_assigned(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         op: &Op,
         to: SessionId,
         announced: &DeadSession,
@@ -34,30 +34,32 @@ impl Invariants {
         let options = self.locks.retained.options.get(&to);
         let is_of_group = options.and_then(|it| it.recovery.as_ref()).is_some_and(|own| own.name == *group);
         let dead = self.locks.retained.dead.get_mut(session).filter(|dead| dead.group.as_ref() == Some(group));
-        let Some(dead) = dead.filter(|dead| is_of_group && token.0 == seen.op && dead.last < Some(*token)) else {
+        let Some(dead) =
+            dead.filter(|dead| is_of_group && token.0 == seen.op && dead.last_recovery_token < Some(*token))
+        else {
             let detail = format!("op {}: {announced:?} to session {to} with {options:?}", seen.op);
             return Err(Violation::new("a living session of the group recovers a dead one", detail));
         };
-        self.counters.hit(match (op, dead.last) {
+        self.counters.hit(match (op, dead.last_recovery_token) {
             (Op::OpenWith(_), _) => "recoveries assigned to the next that joined",
             (_, Some(_)) => "recoveries passed on to another",
             (_, None) => "recoveries assigned",
         });
-        dead.turn = Some((to, *token));
-        dead.last = Some(*token);
+        dead.recoverer = Some((to, *token));
+        dead.last_recovery_token = Some(*token);
         Ok(())
     }
 
     /// Only the assigned session's report counts.
     pub(super) fn recovery_reported(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         report: &RecoveryReport,
         answer: RecoveryAnswer,
     ) -> Check {
         let RecoveryReport { session, dead, token, step } = *report;
         let time_us = seen.machine.service_time_us();
-        let noted = self.locks.retained.dead.get_mut(&dead).filter(|noted| noted.turn == Some((session, token)));
+        let noted = self.locks.retained.dead.get_mut(&dead).filter(|noted| noted.recoverer == Some((session, token)));
         let has_locks = noted.as_ref().is_some_and(|noted| !noted.locks.is_empty());
         let wrong = |rule| Err(Violation::new(rule, format!("op {}: {report:?} is answered {answer:?}", seen.op)));
         let noted = match (answer, noted) {
@@ -79,7 +81,7 @@ impl Invariants {
             RecoveryStep::Declined => "recoveries declined",
         });
         if step != RecoveryStep::Progress {
-            noted.turn = None;
+            noted.recoverer = None;
         }
         if step == RecoveryStep::Recovered {
             noted.group = None;
@@ -94,7 +96,7 @@ impl Invariants {
     /// A dead session loses its recovery rights.
     pub(super) fn drop_recovery_rights(&mut self, session: SessionId) {
         for dead in self.locks.retained.dead.values_mut() {
-            dead.turn = dead.turn.filter(|(to, _)| *to != session);
+            dead.recoverer = dead.recoverer.filter(|(to, _)| *to != session);
         }
     }
 }

@@ -15,7 +15,7 @@ use lock_protocol::{Listed, Listing, LockEntry, LockName, Mode, PermitEntry, Que
 use lock_server::machine::{Effect, Op, Reply, level};
 
 use super::lock_leases::SLACK_US;
-use super::{Check, Invariants, Seen, Violation, ensure};
+use super::{Check, CommittedOp, Invariants, Violation, ensure};
 use crate::simulator::dice::MILLION;
 use crate::simulator::variants::name_of;
 
@@ -29,7 +29,7 @@ const BORROW: &str = "a reserved lock is held by its reservation or by one of it
 #[derive(Debug, Default)]
 pub(crate) struct ReservationModel {
     /// The true time at which each command was first sent, in µs.
-    sent: BTreeMap<Vec<u8>, u64>,
+    first_sent_at: BTreeMap<Vec<u8>, u64>,
     live: BTreeMap<SessionId, LiveReservation>,
     /// The identity and holder of each borrower and each waiting reservation request, even after its session has ended.
     borrowers: BTreeMap<SessionId, (String, String)>,
@@ -51,7 +51,7 @@ pub(crate) struct ReservationModel {
 struct LiveReservation {
     /// Its entry after the previous op.
     listed: Reservation,
-    term_until: u64,
+    expires_at: u64,
     guaranteed_until: u64,
     end: End,
 }
@@ -59,7 +59,7 @@ struct LiveReservation {
 /// When a reservation may end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    AfterTerm,
+    AfterExpiry,
     AfterGuarantees,
     /// The current op must end it.
     Now,
@@ -67,7 +67,7 @@ enum End {
 
 impl ReservationModel {
     pub(crate) fn note_sent(&mut self, op: &Op, now: u64) {
-        self.sent.entry(op.encode()).or_insert(now);
+        self.first_sent_at.entry(op.encode()).or_insert(now);
     }
 
     /// Records that an operator ends the reservations selected by `is_meant`, and returns how many there are.
@@ -82,7 +82,7 @@ impl ReservationModel {
 
     fn free(&mut self, id: SessionId, owner: &str) {
         let Some(live) = self.live.get_mut(&id).filter(|live| live.listed.identity == owner) else { return };
-        let was_forced = std::mem::replace(&mut live.end, End::Now) != End::AfterTerm;
+        let was_forced = std::mem::replace(&mut live.end, End::Now) != End::AfterExpiry;
         let freed = &live.listed;
         let waiters: Vec<_> = match freed.permit {
             _ if was_forced => return,
@@ -101,7 +101,7 @@ fn belongs_to(agent: Option<&(String, String)>, reservation: &Reservation) -> bo
 
 impl Invariants {
     /// Checks a newly committed op in a run with reservations.
-    pub(super) fn check_reservation_op(&mut self, seen: &Seen<'_>) -> Check {
+    pub(super) fn check_reservation_op(&mut self, seen: &CommittedOp<'_>) -> Check {
         let mut rule = TERM;
         match (Op::decode(seen.command), Reply::decode(seen.reply)) {
             (Ok(op), Ok(_)) if op.level() < level::TRANSFERS => self.note_ordinary_op(seen, &op)?,
@@ -122,10 +122,10 @@ impl Invariants {
         ensure(is_refunded, "an owner is charged for exactly what it has", || format!("op {}", seen.op))
     }
 
-    fn note_ordinary_op(&mut self, seen: &Seen<'_>, op: &Op) -> Check {
+    fn note_ordinary_op(&mut self, seen: &CommittedOp<'_>, op: &Op) -> Check {
         let truth = &mut self.locks.reservations;
         let forced = match op {
-            Op::Tick { .. } => return self.ticked(seen),
+            Op::Tick { .. } => return self.check_tick(seen),
             Op::Evict { session, now } => {
                 truth.evicted.insert(*session);
                 truth.force(*now, |it| it.id == *session)
@@ -140,22 +140,22 @@ impl Invariants {
         Ok(())
     }
 
-    fn reservation_called(&mut self, seen: &Seen<'_>, call: ReservationCall, owner: String) -> Check {
+    fn reservation_called(&mut self, seen: &CommittedOp<'_>, call: ReservationCall, owner: String) -> Check {
         let Ok(Reply::Reservation(answer)) = Reply::decode(seen.reply) else {
             return Err(Violation::new("ops and replies decode", format!("op {}", seen.op)));
         };
         let truth = &mut self.locks.reservations;
         let answer = answer.ok();
         match (call, answer) {
-            (ReservationCall::Take(take), Some(answer)) => return self.taken(seen, &take, owner, &answer),
+            (ReservationCall::Take(take), Some(answer)) => return self.check_take(seen, &take, owner, &answer),
             (ReservationCall::Extend { id, term }, answer) => {
-                let own = truth.live.get(&id).filter(|it| it.listed.identity == owner && it.end == End::AfterTerm);
+                let own = truth.live.get(&id).filter(|it| it.listed.identity == owner && it.end == End::AfterExpiry);
                 let reserved = answer.as_ref().and_then(reserved_of);
                 let detail = || format!("op {}: {own:?} is extended with the answer {answer:?}", seen.op);
                 ensure(reserved.map(|it| it.reservation.id) == own.map(|_| id), TERM, detail)?;
                 self.counters.add("reservations extended", u64::from(reserved.is_some()));
                 if let Some(reserved) = reserved {
-                    self.note_term(seen, reserved, term);
+                    self.note_duration(seen, reserved, term);
                 }
             }
             (ReservationCall::Free { id }, _) => {
@@ -170,7 +170,7 @@ impl Invariants {
         Ok(())
     }
 
-    fn taken(&mut self, seen: &Seen<'_>, take: &Take, owner: String, answer: &ReservationAnswer) -> Check {
+    fn check_take(&mut self, seen: &CommittedOp<'_>, take: &Take, owner: String, answer: &ReservationAnswer) -> Check {
         let truth = &mut self.locks.reservations;
         let caller = (owner, take.holder.clone());
         let detail = || format!("op {}: {take:?} of '{}' is answered {answer:?}", seen.op, caller.0);
@@ -186,7 +186,7 @@ impl Invariants {
                 && take.names.contains(&it.name)
                 && it.permit.is_some() == take.permit.is_some()
         };
-        let own = truth.live.values().filter(|it| it.end == End::AfterTerm && fits(&it.listed));
+        let own = truth.live.values().filter(|it| it.end == End::AfterExpiry && fits(&it.listed));
         let own: Vec<_> = own.map(|it| it.listed.id).collect();
         let Some(reserved) = reserved_of(answer) else { return ensure(own.is_empty() || is_obsolete, REPEAT, detail) };
         let got = &reserved.reservation;
@@ -207,32 +207,32 @@ impl Invariants {
             (true, Some(_), false) => "reservations of permits",
             (true, Some(_), true) => "reservations of permits after a wait",
         });
-        self.note_term(seen, reserved, take.term);
+        self.note_duration(seen, reserved, take.term);
         Ok(())
     }
 
-    fn note_term(&mut self, seen: &Seen<'_>, reserved: &Reserved, term: Term) {
+    fn note_duration(&mut self, seen: &CommittedOp<'_>, reserved: &Reserved, term: Term) {
         let truth = &mut self.locks.reservations;
         let rate = self.locks.rate_max.max(MILLION);
-        let sent = truth.sent[seen.command];
+        let sent = truth.first_sent_at[seen.command];
         let until = |time: Duration| {
             let time_us = time.as_micros() * u128::from(MILLION) / u128::from(rate);
             u64::try_from(time_us).map_or(u64::MAX, |time_us| sent + time_us)
         };
         let new = LiveReservation {
             listed: reserved.reservation.clone(),
-            term_until: 0,
+            expires_at: 0,
             guaranteed_until: 0,
-            end: End::AfterTerm,
+            end: End::AfterExpiry,
         };
         let live = truth.live.entry(reserved.reservation.id).or_insert(new);
-        live.term_until = live.term_until.max(until(term.duration()));
+        live.expires_at = live.expires_at.max(until(term.duration()));
         live.guaranteed_until =
             live.guaranteed_until.max(reserved.promise_ms.map(Duration::from_millis).map_or(0, until));
     }
 
     /// `rule` is violated if the op ends a reservation before its duration is over.
-    fn reservations_end_in_time(&mut self, seen: &Seen<'_>, rule: &'static str) -> Check {
+    fn reservations_end_in_time(&mut self, seen: &CommittedOp<'_>, rule: &'static str) -> Check {
         let time = self.locks.leases.last_tick.map_or(u64::MAX, |(closed_at, _)| closed_at + SLACK_US);
         for (id, mut live) in std::mem::take(&mut self.locks.reservations.live) {
             let detail = || format!("op {}, after a tick at {time} µs: {live:?}", seen.op);
@@ -241,7 +241,7 @@ impl Invariants {
                 if let Some(borrower) = live.listed.borrower
                     && listed.token.is_some()
                 {
-                    self.counters.hit(if seen.machine.lives(borrower) {
+                    self.counters.hit(if seen.machine.is_live(borrower) {
                         "reserved locks returned by a release"
                     } else {
                         "reserved locks returned by the end of a session"
@@ -252,12 +252,12 @@ impl Invariants {
                 continue;
             }
             match live.end {
-                End::AfterTerm => ensure(time >= live.term_until, rule, detail)?,
+                End::AfterExpiry => ensure(time >= live.expires_at, rule, detail)?,
                 End::AfterGuarantees => ensure(time >= live.guaranteed_until, GUARANTEE, detail)?,
                 End::Now => {}
             }
-            self.counters.add("reservations expired", u64::from(live.end == End::AfterTerm));
-            if let Some(borrower) = live.listed.borrower.filter(|borrower| seen.machine.lives(*borrower)) {
+            self.counters.add("reservations expired", u64::from(live.end == End::AfterExpiry));
+            if let Some(borrower) = live.listed.borrower.filter(|borrower| seen.machine.is_live(*borrower)) {
                 let holds = seen.machine.holders_of(&live.listed.name) == [borrower];
                 ensure(holds, "a borrower keeps its grant after the end of the reservation", detail)?;
                 self.counters.hit("reservations ended while borrowed");
@@ -267,7 +267,7 @@ impl Invariants {
     }
 
     /// Checks the grants of all sessions.
-    fn check_holder_changes(&mut self, seen: &Seen<'_>) -> Check {
+    fn check_holder_changes(&mut self, seen: &CommittedOp<'_>) -> Check {
         let all = Query::Locks { prefix: String::new(), after: None, limit: u32::MAX };
         let QueryAnswer::Locks { entries, .. } = seen.machine.on_read(&all) else { unreachable!("a page of locks") };
         let before = std::mem::take(&mut self.locks.reservations.locks);
@@ -281,7 +281,7 @@ impl Invariants {
                     continue;
                 }
                 ensure(holder.token.0 == seen.op, "the fencing tokens of a lock increase strictly", detail)?;
-                ensure(seen.machine.lives(holder.session), "an expired session is not granted a lock", detail)?;
+                ensure(seen.machine.is_live(holder.session), "an expired session is not granted a lock", detail)?;
                 let has_waited = old.iter().flat_map(|old| &old.waiters).any(|it| it.session == holder.session);
                 let reports = |it: &Effect| matches!(it, Effect::Granted { session, .. } if *session == holder.session);
                 ensure(!has_waited || seen.effects.iter().any(reports), "a waiter is notified of its grant", detail)?;
@@ -291,7 +291,7 @@ impl Invariants {
         Ok(())
     }
 
-    fn reserved_locks_are_held(&self, seen: &Seen<'_>) -> Check {
+    fn reserved_locks_are_held(&self, seen: &CommittedOp<'_>) -> Check {
         let truth = &self.locks.reservations;
         for LiveReservation { listed, end, .. } in truth.live.values().filter(|live| live.listed.permit.is_none()) {
             let lock = truth.locks.get(&listed.name);
@@ -302,8 +302,8 @@ impl Invariants {
             let borrows = |session| belongs_to(truth.borrowers.get(&session), listed);
             let is_at_home = holder.session == listed.id;
             ensure(holder.mode == Mode::Exclusive && (is_at_home || borrows(holder.session)), BORROW, detail)?;
-            let is_ending = *end != End::AfterTerm || waiters.iter().any(|it| truth.rivals.contains(&it.session));
-            let is_served = |session| seen.machine.lives(session) && !truth.evicted.contains(&session);
+            let is_ending = *end != End::AfterExpiry || waiters.iter().any(|it| truth.rivals.contains(&it.session));
+            let is_served = |session| seen.machine.is_live(session) && !truth.evicted.contains(&session);
             let waits =
                 waiters.iter().any(|it| it.mode == Mode::Exclusive && borrows(it.session) && is_served(it.session));
             ensure(!(is_at_home && waits) || is_ending, "a borrower does not wait for its own reservation", detail)?;
@@ -311,7 +311,7 @@ impl Invariants {
         Ok(())
     }
 
-    fn reserved_permits_are_held(&mut self, seen: &Seen<'_>) -> Check {
+    fn reserved_permits_are_held(&mut self, seen: &CommittedOp<'_>) -> Check {
         let all = Listing::Permits { prefix: String::new(), after: None, watch: false };
         let Listed::Permits { permits, .. } = seen.machine.list(&all) else { unreachable!("a page of permits") };
         let detail = || format!("op {}: {permits:?}", seen.op);

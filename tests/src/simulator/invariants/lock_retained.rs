@@ -12,7 +12,7 @@ use lock_protocol::{
 use lock_server::machine::Op;
 
 use super::lock_grants::{HeldGrant, cap_us};
-use super::lock_truth::{Granted, Seen};
+use super::lock_truth::{CommittedOp, Granted};
 use super::{Check, Invariants, Violation};
 
 /// The options of live sessions, and the dead sessions that retain locks.
@@ -34,9 +34,9 @@ pub(super) struct RetainingSession {
     /// Its exclusive locks.
     pub(super) locks: BTreeMap<LockName, FencingToken>,
     /// The live session that has the right to recover it.
-    pub(super) turn: Option<(SessionId, RecoveryToken)>,
+    pub(super) recoverer: Option<(SessionId, RecoveryToken)>,
     /// Latest recovery right.
-    pub(super) last: Option<RecoveryToken>,
+    pub(super) last_recovery_token: Option<RecoveryToken>,
 }
 
 impl RetainingSession {
@@ -65,7 +65,7 @@ impl Retained {
 
     /// Sessions to recover, with the newest right for each.
     pub(crate) fn rights(&self) -> Vec<(SessionId, RecoveryToken)> {
-        self.dead.iter().filter_map(|(session, dead)| Some((*session, dead.last?))).collect()
+        self.dead.iter().filter_map(|(session, dead)| Some((*session, dead.last_recovery_token?))).collect()
     }
 
     /// Called when the recovery has ended. The locks are free unless the lock delay is still running.
@@ -111,13 +111,20 @@ impl Invariants {
         self.counters.add("locks retained for a lock delay", if delay_us > 0 { exclusive } else { 0 });
         if exclusive > 0 && (group.is_some() || delay_us > 0) {
             let delay_until_us = time_us + delay_us + cut_us;
-            let dead = RetainingSession { group, delay_until_us, lease_us, locks: held, turn: None, last: None };
+            let dead = RetainingSession {
+                group,
+                delay_until_us,
+                lease_us,
+                locks: held,
+                recoverer: None,
+                last_recovery_token: None,
+            };
             self.locks.retained.dead.insert(session, dead);
         }
     }
 
     /// A lock that is granted must not be retained by a dead session.
-    pub(super) fn grant_waits_for_retained_locks(&self, seen: &Seen<'_>, grant: &Granted) -> Check {
+    pub(super) fn grant_waits_for_retained_locks(&self, seen: &CommittedOp<'_>, grant: &Granted) -> Check {
         let time_us = seen.machine.service_time_us();
         let mut kept = self.locks.retained.dead.iter().filter(|(_, dead)| dead.locks.contains_key(&grant.name));
         match kept.find(|(_, dead)| !dead.is_due(time_us)) {
@@ -155,7 +162,7 @@ impl Invariants {
     }
 
     /// A forced release without the recovery flag is rejected if and only if a dead session retains the grant.
-    pub(super) fn force_refused(&self, name: &LockName, token: FencingToken, is_refused: bool) -> Check {
+    pub(super) fn force_rejected(&self, name: &LockName, token: FencingToken, is_refused: bool) -> Check {
         let is_kept = self.locks.retained.dead.values().any(|dead| dead.locks.get(name) == Some(&token));
         if is_kept == is_refused {
             return Ok(());

@@ -7,7 +7,7 @@
 
 use lock_protocol::{BeginRun, EndRun, FencingToken, LockName, Marked, Mode, RunOutcome, SetMark};
 
-use super::lock_truth::{LockModel, Seen};
+use super::lock_truth::{CommittedOp, LockModel};
 use super::{Check, Invariants, ensure};
 
 const DELETES: &str = "a deletion removes exactly the marks that it names";
@@ -38,7 +38,7 @@ impl LatestRun {
 
 impl LockModel {
     fn has_lock(&self, attempt: &SetMark) -> bool {
-        let grant = self.held_grants.of(attempt.session, &attempt.name);
+        let grant = self.held_grants.grant_of(attempt.session, &attempt.name);
         grant.is_some_and(|it| (it.token, it.mode, it.withheld_until_us) == (attempt.token, Mode::Exclusive, None))
             && !self.evicted.contains(&attempt.session)
     }
@@ -121,7 +121,7 @@ impl Invariants {
 
     /// Compares each of the machine's jobs with the expected one. An outcome depends on the job's lock, so call this
     /// after recording the op's grants and releases.
-    pub(super) fn jobs_show_their_runs(&self, seen: &Seen<'_>) -> Check {
+    pub(super) fn jobs_show_their_runs(&self, seen: &CommittedOp<'_>) -> Check {
         self.locks.runs.iter().try_for_each(|(name, run)| {
             let job = seen.machine.job(name);
             let attempt = &run.begun.mark;

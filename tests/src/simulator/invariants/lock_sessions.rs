@@ -2,7 +2,7 @@
 
 use lock_protocol::{Query, QueryAnswer};
 
-use super::lock_truth::{Granted, Seen};
+use super::lock_truth::{CommittedOp, Granted};
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
@@ -14,7 +14,7 @@ impl Invariants {
     }
 
     /// Called after the last sweep. Dead sessions hold only their retained locks and wait for nothing.
-    pub(super) fn dead_sessions_are_swept(&self, seen: &Seen<'_>) -> Check {
+    pub(super) fn dead_sessions_are_swept(&self, seen: &CommittedOp<'_>) -> Check {
         let time_us = seen.machine.service_time_us();
         for name in self.locks.last_token.keys() {
             let QueryAnswer::Inspect(entry) = seen.machine.on_read(&Query::Inspect { name: name.clone() }) else {

@@ -2,14 +2,14 @@
 
 use lock_protocol::{Command, LockName, LockSet, Mode, Outcome, RequestNumber, SessionId};
 
-use super::lock_truth::{Granted, Seen, Waiting};
+use super::lock_truth::{CommittedOp, Granted, Waiting};
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
     /// Records that a session requested a set, which ends its earlier grants of those locks and its waits for them.
     pub(super) fn note_set(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         session: SessionId,
         acquire: RequestNumber,
         command: &Command,
@@ -49,7 +49,7 @@ impl Invariants {
         }
     }
 
-    fn waiting_set_holds_nothing(&self, seen: &Seen<'_>, session: SessionId, set: &LockSet) -> Check {
+    fn waiting_set_holds_nothing(&self, seen: &CommittedOp<'_>, session: SessionId, set: &LockSet) -> Check {
         match set.iter().find(|(name, _)| seen.machine.holders_of(name).contains(&session)) {
             Some((name, _)) => {
                 let detail = format!("session {session} holds {name} and waits for {set:?}");

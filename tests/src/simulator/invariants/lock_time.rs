@@ -4,7 +4,7 @@
 //! across failovers. Between two ticks, service time therefore advances by at most the true time between them. In other
 //! words, its lead over true time never grows.
 
-use super::lock_truth::Seen;
+use super::lock_truth::CommittedOp;
 use super::{Check, Invariants, Run, Violation};
 use crate::simulator::dice::MILLION;
 
@@ -14,9 +14,9 @@ impl Invariants {
         self.locks.ticks.entry(run).or_default().push_back((now, command.to_vec()));
     }
 
-    pub(super) fn ticked(&mut self, seen: &Seen<'_>) -> Check {
+    pub(super) fn check_tick(&mut self, seen: &CommittedOp<'_>) -> Check {
         self.locks.leases.last_tick = None;
-        let run = self.served.get(&seen.view).map(|(_, run)| *run);
+        let run = self.primaries.get(&seen.view).map(|(_, run)| *run);
         let Some(made) = run.and_then(|run| self.locks.ticks.get_mut(&run)) else { return Ok(()) };
         // A primary has at most one uncommitted tick, so this is the newest tick with these bytes. Earlier ones were
         // either lost or executed.
@@ -28,12 +28,12 @@ impl Invariants {
         let ahead = i128::from(time_us) * i128::from(MILLION) - i128::from(closed_at) * rate;
         // Clock readings are rounded down to whole µs.
         let slack = 4 * i128::from(MILLION);
-        if let Some(before) = self.locks.ahead.filter(|before| ahead > *before + slack) {
+        if let Some(before) = self.locks.service_time_lead.filter(|before| ahead > *before + slack) {
             let gained_us = (ahead - before) / i128::from(MILLION);
             let detail = format!("op {}: at {time_us} µs it has gained {gained_us} µs", seen.op);
             return Err(Violation::new("service time is never faster than true time", detail));
         }
-        self.locks.ahead = Some(self.locks.ahead.map_or(ahead, |before| before.min(ahead)));
+        self.locks.service_time_lead = Some(self.locks.service_time_lead.map_or(ahead, |before| before.min(ahead)));
         Ok(())
     }
 }

@@ -5,7 +5,7 @@
 
 use lock_server::machine::{Machine, Op};
 
-use super::lock_truth::{Granted, Seen};
+use super::lock_truth::{CommittedOp, Granted};
 use super::{Check, Invariants, Violation, ensure};
 
 /// A raise ignores any floor at or above this value.
@@ -27,12 +27,12 @@ impl Invariants {
             });
             self.locks.token_offset = number - position;
         }
-        let detail = || format!("op {position} ({op:?}) has the number {}, not {number}", machine.applied());
-        ensure(machine.applied() == number, "tokens rise to each floor below 2^52, and never fall", detail)?;
+        let detail = || format!("op {position} ({op:?}) has the number {}, not {number}", machine.applied_op());
+        ensure(machine.applied_op() == number, "tokens rise to each floor below 2^52, and never fall", detail)?;
         Ok(number)
     }
 
-    pub(super) fn grant_has_a_new_token(&mut self, seen: &Seen<'_>, grant: &Granted) -> Check {
+    pub(super) fn grant_has_a_new_token(&mut self, seen: &CommittedOp<'_>, grant: &Granted) -> Check {
         let last = self.locks.last_token.insert(grant.name.clone(), grant.token);
         let together = last == Some(grant.token) && grant.token.0 == seen.op;
         if grant.token.0 != seen.op || (last >= Some(grant.token) && !together) {

@@ -6,23 +6,23 @@
 use lock_protocol::{Command, FencingToken, LEASE_MIN, Mode, Outcome, Request, SessionId};
 
 use super::lock_grants::HeldGrant;
-use super::lock_truth::{Seen, Waiting};
+use super::lock_truth::{CommittedOp, Waiting};
 use super::{Check, Invariants, ensure};
 
 /// What a parking session was opened for.
 #[derive(Debug)]
 pub(super) struct Parking {
     /// The sender's grant.
-    pub(super) from: FencingToken,
+    pub(super) sender_token: FencingToken,
     /// Whether an operator has ended it.
     pub(super) is_forced: bool,
 }
 
 impl Invariants {
     /// Call this before the other checks see the request as a release.
-    pub(super) fn transferred(
+    pub(super) fn check_transfer(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         session: SessionId,
         request: &Request,
         (digest, within_ms): (u128, u64),
@@ -31,10 +31,11 @@ impl Invariants {
         let truth = &mut self.locks;
         let parking = SessionId(seen.op);
         let Command::Release { name, token, .. } = &request.command else { return Ok(()) };
-        let is_new = !truth.held_grants.done.contains(&(session, request.number));
+        let is_new = !truth.held_grants.executed.contains(&(session, request.number));
         let is_forced = truth.held_grants.unconfirmed.get(&(session, name.clone())).is_some_and(|(of, _)| of == token);
         let parks = is_new && matches!(outcome, Outcome::Released { .. });
-        let may_park = !is_forced && truth.held_grants.of(session, name).is_some_and(|own| own.mode == Mode::Exclusive);
+        let may_park =
+            !is_forced && truth.held_grants.grant_of(session, name).is_some_and(|own| own.mode == Mode::Exclusive);
         let is_right = parks == (seen.machine.holders_of(name) == [parking]) && (may_park || !parks);
         ensure(is_right, "a transfer parks an exclusive grant once", || {
             format!("{request:?} of {session}: {outcome:?}")
@@ -44,7 +45,7 @@ impl Invariants {
         }
         if parks {
             self.counters.hit("locks parked");
-            truth.parkings.insert(parking, Parking { from: *token, is_forced: false });
+            truth.parkings.insert(parking, Parking { sender_token: *token, is_forced: false });
             truth.sessions.insert(parking, digest);
             truth.leases.opened(parking, (within_ms * 1_000).max(LEASE_MIN.as_micros() as u64));
             let owner = truth.quotas.owners.get(&session).cloned();
@@ -58,9 +59,9 @@ impl Invariants {
     }
 
     /// Call this before the other checks see the request as an acquire.
-    pub(super) fn claimed(
+    pub(super) fn check_claim(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         session: SessionId,
         request: &Request,
         digest: u128,
@@ -74,7 +75,7 @@ impl Invariants {
         let detail = || format!("{request:?} of {session}: {outcome:?}, parked by {parking:?}");
         match outcome {
             Outcome::Granted { token, .. } if token.0 == seen.op => {
-                ensure(parking.is_some_and(|parking| !seen.machine.lives(parking)), RULE, detail)?;
+                ensure(parking.is_some_and(|parking| !seen.machine.is_live(parking)), RULE, detail)?;
                 self.counters.hit("locks claimed");
                 if let Some(own) =
                     truth.queues.get(name).into_iter().flatten().find(|it| it.session == session).copied()
@@ -86,7 +87,7 @@ impl Invariants {
                 truth.queues.entry(name.clone()).or_default().insert(0, first);
                 Ok(())
             }
-            Outcome::NotHeld if !truth.held_grants.done.contains(&(session, request.number)) => {
+            Outcome::NotHeld if !truth.held_grants.executed.contains(&(session, request.number)) => {
                 self.counters.hit("claims refused");
                 ensure(parking.is_none(), RULE, detail)
             }
@@ -95,10 +96,12 @@ impl Invariants {
     }
 
     /// Called when an operator ends a session or its grant. Checks the result if it is a parking session.
-    pub(super) fn parking_forced(&mut self, seen: &Seen<'_>, session: SessionId) -> Check {
+    pub(super) fn parking_forced(&mut self, seen: &CommittedOp<'_>, session: SessionId) -> Check {
         let Some(parking) = self.locks.parkings.get_mut(&session) else { return Ok(()) };
         parking.is_forced = true;
         self.counters.hit("parked locks ended by force");
-        ensure(!seen.machine.lives(session), "an operator ends a parked lock at once", || format!("session {session}"))
+        ensure(!seen.machine.is_live(session), "an operator ends a parked lock at once", || {
+            format!("session {session}")
+        })
     }
 }

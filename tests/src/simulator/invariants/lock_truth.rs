@@ -28,7 +28,7 @@ use crate::simulator::variants::name_of;
 
 /// A committed op and its effects.
 #[derive(Debug)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct CommittedOp<'a> {
     pub(crate) view: u64,
     /// The op's number in the lock table, which includes any raises.
     pub(crate) op: u64,
@@ -94,7 +94,7 @@ pub(crate) struct LockModel {
     /// Ticks made by primaries: true time and bytes.
     pub(super) ticks: BTreeMap<Run, VecDeque<(u64, Vec<u8>)>>,
     /// Lead of service time over true time at the last tick, in millionths of a µs.
-    pub(super) ahead: Option<i128>,
+    pub(super) service_time_lead: Option<i128>,
     /// Last session that was granted each lock.
     pub(super) last_holder: BTreeMap<LockName, SessionId>,
     pub(crate) held_grants: HeldGrants,
@@ -134,7 +134,7 @@ impl LockModel {
 
 impl Invariants {
     /// Checks a newly committed op.
-    pub(crate) fn seen(&mut self, seen: &Seen<'_>) -> Check {
+    pub(crate) fn check_op(&mut self, seen: &CommittedOp<'_>) -> Check {
         if self.ledger.has_reservations() {
             return self.check_reservation_op(seen);
         }
@@ -150,12 +150,12 @@ impl Invariants {
                 (Op::BeginRunAt { run, owner, quota, .. }, _) => Op::BeginRun { run, owner, quota },
                 (Op::Transfer { session, floor, request, digest, within_ms, quota }, Ok(Reply::Outcome(outcome))) => {
                     self.check_entry_quota(seen, session, quota)?;
-                    self.transferred(seen, session, &request, (digest, within_ms), &outcome)?;
+                    self.check_transfer(seen, session, &request, (digest, within_ms), &outcome)?;
                     Op::Request { session, floor, request }
                 }
                 (Op::Claim { session, floor, request, digest, quota }, Ok(Reply::Outcome(outcome))) => {
                     self.check_entry_quota(seen, session, quota)?;
-                    self.claimed(seen, session, &request, digest, &outcome)?;
+                    self.check_claim(seen, session, &request, digest, &outcome)?;
                     Op::Request { session, floor, request }
                 }
                 (added, _) => {
@@ -168,7 +168,7 @@ impl Invariants {
             return Err(Violation::new("ops and replies decode", format!("op {}: {:?}", seen.op, seen.command)));
         };
         if !is_timed {
-            self.counters.executed(&op);
+            self.counters.count_op(&op);
         }
         self.quotas_hold(seen, &op, &reply)?;
         let op = without_quota(op);
@@ -204,12 +204,14 @@ impl Invariants {
             }
             (Op::Evict { session, now }, Reply::Evicted { answer, .. }) => {
                 self.parking_forced(seen, *session)?;
-                self.evicted(seen, *session, *now || self.locks.parkings.contains_key(session), *answer)?
+                self.check_eviction(seen, *session, *now || self.locks.parkings.contains_key(session), *answer)?
             }
             (Op::Withdraw { session, request }, Reply::Outcome(outcome)) => {
-                self.withdrawn(*session, request, outcome)?
+                self.check_withdrawal(*session, request, outcome)?
             }
-            (Op::SetParent(nesting), Reply::Recorded(is_recorded)) => self.nested(seen, *nesting, *is_recorded)?,
+            (Op::SetParent(nesting), Reply::Recorded(is_recorded)) => {
+                self.check_nesting(seen, *nesting, *is_recorded)?
+            }
             (Op::Request { session, request, .. }, Reply::Outcome(outcome)) => {
                 self.check_release(seen, *session, request.number, &request.command, outcome)?;
                 self.note_set(seen, *session, request.number, &request.command, outcome, &mut granted)?;
@@ -219,7 +221,7 @@ impl Invariants {
                 Op::Tick { keep_alives, .. },
                 Reply::Ticked { gone, expired } | Reply::TickedForced { gone, expired, .. },
             ) => {
-                self.ticked(seen)?;
+                self.check_tick(seen)?;
                 self.leases_at_tick(seen, keep_alives, gone)?;
                 self.counters.add("expiries", *expired);
                 if *expired >= 3 {
@@ -227,8 +229,8 @@ impl Invariants {
                 }
             }
             (Op::Sweep, Reply::Swept { more }) => {
-                self.swept(seen);
-                self.locks.permits.swept(seen.machine.service_time_us());
+                self.note_sweep(seen);
+                self.locks.permits.note_sweep(seen.machine.service_time_us());
                 if !more {
                     self.dead_sessions_are_swept(seen)?;
                     self.locks.retained.forget_swept(seen.machine.service_time_us());
@@ -236,11 +238,11 @@ impl Invariants {
             }
             (Op::Read(query), Reply::Answer(answer)) => self.query_answered(seen, query, answer)?,
             (Op::ForceRelease(force), Reply::Forced(ended)) => {
-                self.force_refused(&force.name, force.token, false)?;
-                self.forced(seen, force, ended)?;
+                self.force_rejected(&force.name, force.token, false)?;
+                self.check_forced_release(seen, force, ended)?;
                 ended.iter().try_for_each(|grant| self.parking_forced(seen, grant.session))?;
             }
-            (Op::ForceRelease(force), Reply::Refused(_)) => self.force_refused(&force.name, force.token, true)?,
+            (Op::ForceRelease(force), Reply::Refused(_)) => self.force_rejected(&force.name, force.token, true)?,
             (Op::ForceKept { name, token }, Reply::Forced(ended)) => self.retained_lock_forced(name, *token, ended)?,
             (Op::Recovery(report), Reply::Recovery(answer)) => self.recovery_reported(seen, report, *answer)?,
             _ => {}
@@ -260,7 +262,7 @@ impl Invariants {
         self.revokes_match_grants(seen)
     }
 
-    fn nested(&self, seen: &Seen<'_>, nesting: Nesting, is_recorded: bool) -> Check {
+    fn check_nesting(&self, seen: &CommittedOp<'_>, nesting: Nesting, is_recorded: bool) -> Check {
         let Nesting { session, parent } = nesting;
         let is_valid = parent < session && [session, parent].iter().all(|it| self.locks.sessions.contains_key(it));
         let is_listed = seen.machine.nestings(None).entries.contains(&nesting);
@@ -269,7 +271,7 @@ impl Invariants {
     }
 
     /// Records what was granted to waiters, and which sessions must recover others.
-    fn note_effects(&mut self, seen: &Seen<'_>, op: &Op, granted: &mut Vec<Granted>) -> Check {
+    fn note_effects(&mut self, seen: &CommittedOp<'_>, op: &Op, granted: &mut Vec<Granted>) -> Check {
         for effect in &seen.effects {
             if let Effect::Recover { session, dead } = effect {
                 self.recovery_assigned(seen, op, *session, dead)?;
@@ -300,7 +302,7 @@ impl Invariants {
         }
     }
 
-    fn check_grants(&mut self, seen: &Seen<'_>, granted: &[Granted]) -> Check {
+    fn check_grants(&mut self, seen: &CommittedOp<'_>, granted: &[Granted]) -> Check {
         granted.iter().try_for_each(|grant| self.chosen_is_not_evicted(grant.session, "a lock"))?;
         self.check_fifo_order(granted)?;
         self.sets_are_granted_atomically(granted)?;
@@ -324,7 +326,7 @@ impl Invariants {
 
     fn note_request(
         &mut self,
-        seen: &Seen<'_>,
+        seen: &CommittedOp<'_>,
         session: SessionId,
         number: RequestNumber,
         command: &Command,
@@ -384,7 +386,7 @@ impl Invariants {
     /// Removes the sessions that this op ended, along with their grants and waiters, and records which locks they
     /// retain.
     fn note_ended_sessions(&mut self, machine: &Machine, op: &Op) {
-        let ended: Vec<SessionId> = self.locks.sessions.keys().copied().filter(|it| !machine.lives(*it)).collect();
+        let ended: Vec<SessionId> = self.locks.sessions.keys().copied().filter(|it| !machine.is_live(*it)).collect();
         for session in &ended {
             let is_unclaimed = matches!(op, Op::Tick { .. }) && self.locks.parkings.contains_key(session);
             self.counters.add("parked locks expired", u64::from(is_unclaimed));

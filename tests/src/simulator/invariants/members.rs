@@ -32,7 +32,7 @@ impl Invariants {
 
     /// Records that a store holds this view durably.
     pub(super) fn knows_view(&mut self, holder: Incarnation, number: u64) {
-        let known = self.known.entry(holder).or_default();
+        let known = self.highest_durable_view.entry(holder).or_default();
         *known = number.max(*known);
     }
 
@@ -43,7 +43,8 @@ impl Invariants {
         let until = self.views.values().filter(|view| listed(view)).map(|view| view.number).max();
         let first = until.and_then(|number| self.views.values().find(|view| view.number > number));
         let knowing = |view: &View| {
-            let aware = |incarnation| self.known.get(&incarnation).is_some_and(|known| *known >= view.number);
+            let aware =
+                |incarnation| self.highest_durable_view.get(&incarnation).is_some_and(|known| *known >= view.number);
             view.voters().filter(|slot| aware(slot.incarnation)).count()
         };
         match first {

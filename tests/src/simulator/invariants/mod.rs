@@ -109,8 +109,8 @@ use rsm::{Incarnation, MemberId, View};
 use super::counters::Counters;
 use super::ledger::Ledger;
 pub(crate) use lock_clients::{ObservedSession, check_obligations};
+pub(crate) use lock_truth::CommittedOp;
 use lock_truth::LockModel;
-pub(crate) use lock_truth::Seen;
 use votes::Votes;
 
 /// A violated invariant.
@@ -161,13 +161,13 @@ pub(crate) struct Invariants {
     pub(crate) locks: LockModel,
     views: BTreeMap<u64, View>,
     /// Highest view that each store ever held durably.
-    known: BTreeMap<Incarnation, u64>,
+    highest_durable_view: BTreeMap<Incarnation, u64>,
     votes: Votes,
     /// The member and run that served as primary in each view.
-    served: BTreeMap<u64, (MemberId, Run)>,
-    last_server: Option<MemberId>,
+    primaries: BTreeMap<u64, (MemberId, Run)>,
+    last_primary: Option<MemberId>,
     /// Highest op whose answer a client received.
-    answered: u64,
+    highest_answered_op: u64,
 }
 
 impl Invariants {
@@ -177,11 +177,11 @@ impl Invariants {
             counters: Counters::default(),
             locks: LockModel::default(),
             views: BTreeMap::new(),
-            known: BTreeMap::new(),
+            highest_durable_view: BTreeMap::new(),
             votes: Votes::new(),
-            served: BTreeMap::new(),
-            last_server: None,
-            answered: 0,
+            primaries: BTreeMap::new(),
+            last_primary: None,
+            highest_answered_op: 0,
         }
     }
 

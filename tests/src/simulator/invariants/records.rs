@@ -7,7 +7,7 @@ use crate::simulator::image::Image;
 
 impl Invariants {
     /// Checks that a record requested by a core does not undo a promise, a vote or a committed entry.
-    pub(crate) fn record(&mut self, before: &Image, record: &Record) -> Check {
+    pub(crate) fn check_record(&mut self, before: &Image, record: &Record) -> Check {
         match record {
             Record::Append(_)
             | Record::SnapshotPart { .. }
@@ -28,14 +28,14 @@ impl Invariants {
 
     /// Called when a record becomes durable. The checks only consider a view or an entry once it is durable or has been
     /// sent, because until then a crash can erase it without any other member having seen it.
-    pub(crate) fn durable(&mut self, holder: Incarnation, record: &Record) -> Check {
-        self.counters.stored(record);
+    pub(crate) fn on_durable(&mut self, holder: Incarnation, record: &Record) -> Check {
+        self.counters.count_record(record);
         match record {
             Record::Append(entry) => {
-                self.ledger.see(entry)?;
-                self.ledger.hold(holder, entry.viewstamp);
+                self.ledger.note_entry(entry)?;
+                self.ledger.note_held(holder, entry.viewstamp);
             }
-            Record::Install { image, .. } => self.ledger.install(holder, image.viewstamp.op),
+            Record::Install { image, .. } => self.ledger.note_installed(holder, image.viewstamp.op),
             // A snapshot that is stored again to replace a damaged one drops nothing.
             Record::Snapshot { image, release: 1.. } => self.witness_drops(holder, image)?,
             _ => {}
@@ -45,7 +45,7 @@ impl Invariants {
                 self.note_vote(holder, control);
                 let Some(config) = &control.config else { return Ok(()) };
                 self.knows_view(holder, config.last.number);
-                self.decided(&config.last)
+                self.check_decided_view(&config.last)
             }
             _ => Ok(()),
         }

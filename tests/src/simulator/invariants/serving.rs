@@ -10,7 +10,7 @@ use crate::simulator::image::Image;
 
 impl Invariants {
     /// Checks a member that starts serving.
-    pub(crate) fn serves(
+    pub(crate) fn check_new_primary(
         &mut self,
         who: Identity,
         run: Run,
@@ -22,7 +22,7 @@ impl Invariants {
         let Some(view) = entered.filter(|view| view.primary == who.member) else {
             return wrong("only the primary of a view serves", "it is not the primary".to_owned());
         };
-        if self.served.insert(view.number, (who.member, run)).is_some_and(|server| server != (who.member, run)) {
+        if self.primaries.insert(view.number, (who.member, run)).is_some_and(|server| server != (who.member, run)) {
             return wrong("a restarted primary never resumes its view", format!("view {}", view.number));
         }
         let covered = log.snapshot.as_ref().map_or(0, |image| image.viewstamp.op);
@@ -35,7 +35,7 @@ impl Invariants {
         if barrier.is_none_or(|barrier| executed < barrier.op || !self.ledger.is_committed(barrier)) {
             return wrong("a primary serves only after its barrier", format!("{barrier:?}, executed {executed}"));
         }
-        if self.last_server.replace(who.member).is_some_and(|last| last != who.member) {
+        if self.last_primary.replace(who.member).is_some_and(|last| last != who.member) {
             self.counters.hit("failovers");
         }
         Ok(())
@@ -43,6 +43,6 @@ impl Invariants {
 
     /// Whether any member has ever served.
     pub(crate) fn has_served(&self) -> bool {
-        self.last_server.is_some()
+        self.last_primary.is_some()
     }
 }

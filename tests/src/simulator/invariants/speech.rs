@@ -24,11 +24,11 @@ impl Invariants {
 
     /// Checks the contents of a message that the member sends.
     pub(crate) fn check_sent_message(&mut self, who: Identity, message: &Message) -> Check {
-        self.counters.sent(message);
+        self.counters.count_message(message);
         let wrong = |rule, what: String| Err(Violation::new(rule, format!("member {}: {what}", who.member)));
         match message {
             Message::Ack { view, verified, .. } => {
-                if !self.ledger.held(who.incarnation, *verified) {
+                if !self.ledger.ever_held(who.incarnation, *verified) {
                     return wrong("acknowledged entries are durable", format!("{verified} in view {view}"));
                 }
                 let old = verified.view < *view && !self.ledger.is_committed(*verified);
@@ -42,10 +42,10 @@ impl Invariants {
                 Ok(())
             }
             Message::Append { entries, .. } | Message::Entries { entries, .. } => {
-                entries.iter().try_for_each(|entry| self.ledger.see(entry))
+                entries.iter().try_for_each(|entry| self.ledger.note_entry(entry))
             }
-            Message::Paxos(paxos::Message::Decided { value }) => self.decided(value),
-            Message::Report { view, last, .. } if !self.ledger.held(who.incarnation, *last) => {
+            Message::Paxos(paxos::Message::Decided { value }) => self.check_decided_view(value),
+            Message::Report { view, last, .. } if !self.ledger.ever_held(who.incarnation, *last) => {
                 wrong("reported entries are durable", format!("{last} in view {view}"))
             }
             _ => Ok(()),

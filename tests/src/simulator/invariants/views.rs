@@ -10,7 +10,7 @@ use crate::simulator::trace::brief_view;
 
 impl Invariants {
     /// Checks a decided view.
-    pub(crate) fn decided(&mut self, view: &View) -> Check {
+    pub(crate) fn check_decided_view(&mut self, view: &View) -> Check {
         if let Some(known) = self.views.get(&view.number) {
             if known != view {
                 let detail = format!("{} and {}", brief_view(known), brief_view(view));
@@ -40,7 +40,7 @@ impl Invariants {
 
     fn count_change(&mut self, parent: &View, view: &View) {
         self.counters.hit("view changes");
-        if !self.served.contains_key(&parent.number) {
+        if !self.primaries.contains_key(&parent.number) {
             self.counters.hit("views decided and never served");
         }
         let mut promoted = 0;

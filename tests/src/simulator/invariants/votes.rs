@@ -35,7 +35,7 @@ impl Invariants {
 
     pub(super) fn check_list_change(&self, parent: &View, view: &View) -> Check {
         let listed = |view: &View| view.slots.iter().map(|slot| slot.member).collect::<BTreeSet<MemberId>>();
-        if listed(parent) == listed(view) || self.served.contains_key(&parent.number) {
+        if listed(parent) == listed(view) || self.primaries.contains_key(&parent.number) {
             return Ok(());
         }
         let detail = format!("{} after {}, which never served", brief_view(view), brief_view(parent));

@@ -13,7 +13,7 @@ impl Invariants {
         let mut last = None;
         for view in self.views.values().rev().filter(|view| view.slots.iter().any(|slot| is_it(&slot))) {
             let replicas = view.voters().filter(|slot| slot.kind == Kind::Replica);
-            let holders = replicas.filter(|slot| self.ledger.held(slot.incarnation, image.viewstamp)).count();
+            let holders = replicas.filter(|slot| self.ledger.ever_held(slot.incarnation, image.viewstamp)).count();
             if holders >= view.majority() {
                 return Ok(());
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use rsm::{Input, Rejection, Tag};
 
-use super::kv::{Book, Call};
+use super::kv::{Call, Recorder};
 use super::register::{CommandId, encode_command};
 use crate::simulator::invariants::Check;
 use crate::simulator::plan::Workload;
@@ -42,7 +42,7 @@ pub(crate) struct Request {
 pub(crate) struct Client {
     pub(crate) id: u64,
     /// Index of the member that it sends commands to.
-    pub(crate) believed: usize,
+    pub(crate) believed_primary: usize,
     request: Option<Request>,
     next_number: u64,
 }
@@ -54,7 +54,7 @@ pub(crate) const RETRY_US: (u64, u64) = (1_000, 60_000);
 
 impl Client {
     pub(crate) fn new(id: u64) -> Self {
-        Client { id, believed: 0, request: None, next_number: 1 }
+        Client { id, believed_primary: 0, request: None, next_number: 1 }
     }
 
     /// A new command name.
@@ -65,14 +65,15 @@ impl Client {
     }
 
     /// Interprets a rejection: which member to try next, and whether the command was certainly not executed.
-    pub(crate) fn refused(&mut self, rejection: &Rejection, members: usize, other: usize) -> Next {
+    pub(crate) fn on_rejection(&mut self, rejection: &Rejection, members: usize, other: usize) -> Next {
         match rejection {
             Rejection::NotPrimary { hint } => {
-                self.believed = hint.as_deref().and_then(index_of).filter(|index| *index < members).unwrap_or(other);
+                self.believed_primary =
+                    hint.as_deref().and_then(index_of).filter(|index| *index < members).unwrap_or(other);
                 Next::Again
             }
             Rejection::ViewChanging => {
-                self.believed = other;
+                self.believed_primary = other;
                 Next::Again
             }
             Rejection::Busy => Next::Again,
@@ -94,15 +95,15 @@ pub(crate) fn index_of(address: &str) -> Option<usize> {
 /// Attempts by tag.
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
-    last: Tag,
+    last_tag: Tag,
     open: BTreeMap<Tag, (usize, Operation)>,
 }
 
 impl Attempts {
     /// Tag for a new attempt.
     pub(crate) fn next_tag(&mut self) -> Tag {
-        self.last += 1;
-        self.last
+        self.last_tag += 1;
+        self.last_tag
     }
 
     fn open(&mut self, client: usize, operation: Operation) -> Tag {
@@ -119,10 +120,10 @@ impl Attempts {
 
 /// All the clients in a run.
 #[derive(Debug, Default)]
-pub(crate) struct Asking {
+pub(crate) struct Clients {
     pub(crate) clients: Vec<Client>,
     pub(crate) attempts: Attempts,
-    pub(crate) book: Book,
+    pub(crate) recorder: Recorder,
 }
 
 /// Number of keys, kept small so that clients compete.
@@ -130,12 +131,12 @@ const KEYS: u64 = 3;
 
 impl World {
     pub(crate) fn on_ask(&mut self, index: usize) {
-        if self.clients_rest {
+        if self.clients_are_stopped {
             return;
         }
         let length_bytes = self.dice.between(self.plan.command_bytes) as usize;
         let horizon = self.invariants.highest_known_op();
-        let Asking { clients, attempts, book } = &mut self.asking;
+        let Clients { clients, attempts, recorder: book } = &mut self.clients;
         let client = &mut clients[index];
         if client.request.is_none() {
             let operation = match self.plan.workload {
@@ -147,7 +148,7 @@ impl World {
         let Some(request) = &mut client.request else { return };
         let tag = attempts.open(index, request.operation.clone());
         request.tag = Some(tag);
-        let to = client.believed;
+        let to = client.believed_primary;
         if let [Some(delay), _] = self.network.client_arrivals(&mut self.dice) {
             self.schedule(delay, Event::Request { to, client: index, tag });
         }
@@ -160,7 +161,7 @@ impl World {
             self.schedule(1_000, Event::Answer { client, tag, answer });
             return;
         }
-        let Some((_, operation)) = self.asking.attempts.open.get(&tag) else { return };
+        let Some((_, operation)) = self.clients.attempts.open.get(&tag) else { return };
         let command = match operation {
             Operation::Write { command, length_bytes, .. } => encode_command(*command, *length_bytes),
             Operation::Call(call) => call.command(),
@@ -172,7 +173,7 @@ impl World {
     /// Checks an answer as soon as the core produces it, whether or not the client receives it.
     pub(crate) fn check_answer(&self, operation: &Operation, answer: &[u8]) -> Check {
         match operation {
-            Operation::Write { command, horizon, .. } => self.invariants.answered(*command, *horizon, answer),
+            Operation::Write { command, horizon, .. } => self.invariants.check_answer(*command, *horizon, answer),
             Operation::Call(_) => Ok(()),
         }
     }
@@ -183,20 +184,20 @@ impl World {
             self.invariants.note_answer(bytes);
         }
         let other = self.dice.index(self.members.len());
-        let client = &mut self.asking.clients[index];
+        let client = &mut self.clients.clients[index];
         let Some(request) = client.request.as_mut().filter(|request| request.tag == Some(tag)) else { return Ok(()) };
         request.tag = None;
         let next = match &answer {
             Ok(_) => Next::Another,
-            Err(rejection) => client.refused(rejection, self.members.len(), other),
+            Err(rejection) => client.on_rejection(rejection, self.members.len(), other),
         };
         let wait = match next {
             Next::Another => {
                 let request = client.request.take();
                 let wait = self.dice.between(self.plan.think_us) + self.pacing_us();
                 match (request.map(|request| request.operation), &answer) {
-                    (Some(Operation::Call(call)), Ok(bytes)) => self.asking.book.returned(call, bytes)?,
-                    (Some(Operation::Call(call)), Err(_)) => self.asking.book.record_unknown(call),
+                    (Some(Operation::Call(call)), Ok(bytes)) => self.clients.recorder.returned(call, bytes)?,
+                    (Some(Operation::Call(call)), Err(_)) => self.clients.recorder.record_unknown(call),
                     _ => {}
                 }
                 wait
@@ -210,12 +211,12 @@ impl World {
     /// A client gives up. The command may still be executed.
     pub(crate) fn on_timeout(&mut self, index: usize, tag: Tag) {
         let other = self.dice.index(self.members.len());
-        let client = &mut self.asking.clients[index];
+        let client = &mut self.clients.clients[index];
         if client.request.as_ref().is_some_and(|request| request.tag == Some(tag)) {
             if let Some(Request { operation: Operation::Call(call), .. }) = client.request.take() {
-                self.asking.book.record_unknown(call);
+                self.clients.recorder.record_unknown(call);
             }
-            client.believed = other;
+            client.believed_primary = other;
             self.invariants.counters.hit("client timeouts");
             self.schedule(0, Event::Ask(index));
         }

@@ -12,11 +12,11 @@ pub(crate) use key_value::Kv;
 
 /// The history, and the values that clients have seen.
 #[derive(Debug, Default)]
-pub(crate) struct Book {
+pub(crate) struct Recorder {
     history: History<u64, String>,
     /// The last value that any client saw for each key, which is what a compare-and-set expects.
     seen: std::collections::BTreeMap<u64, Option<String>>,
-    written: u64,
+    write_count: u64,
     clock: u64,
 }
 
@@ -25,22 +25,22 @@ pub(crate) struct Book {
 pub(crate) struct Call {
     key: u64,
     action: Action<String>,
-    called: u64,
+    called_at: u64,
 }
 
-impl Book {
+impl Recorder {
     /// Begins an operation.
     pub(crate) fn call(&mut self, dice: &mut Dice, keys: u64) -> Call {
         let key = dice.below(keys);
-        self.written += 1;
-        let value = Some(format!("v{}", self.written));
+        self.write_count += 1;
+        let value = Some(format!("v{}", self.write_count));
         let action = match dice.below(8) {
             0 | 1 => Action::Put(value),
             2 => Action::Put(None),
             3 | 4 => Action::Cas { expected: self.seen.get(&key).cloned().flatten(), value },
             _ => Action::Get,
         };
-        Call { key, action, called: self.tick() }
+        Call { key, action, called_at: self.tick() }
     }
 
     /// Completes an operation with its answer.
@@ -57,20 +57,20 @@ impl Book {
             self.seen.insert(call.key, value.clone());
         }
         let returned = Some((self.tick(), answer));
-        self.history.add(call.key, Operation { action: call.action, called: call.called, returned });
+        self.history.add(call.key, Operation { action: call.action, called: call.called_at, returned });
         Ok(())
     }
 
     /// Records that the outcome is unknown.
     pub(crate) fn record_unknown(&mut self, call: Call) {
-        self.history.add(call.key, Operation { action: call.action, called: call.called, returned: None });
+        self.history.add(call.key, Operation { action: call.action, called: call.called_at, returned: None });
     }
 
     /// Checks the history, and returns whether the search finished.
     ///
     /// # Errors
     /// Fails if the history is not linearizable.
-    pub(crate) fn judge(&self) -> Result<bool, Violation> {
+    pub(crate) fn check_history(&self) -> Result<bool, Violation> {
         match check(&self.history) {
             Ok(()) => Ok(true),
             Err(NotLinearizable::Undecided { .. }) => Ok(false),

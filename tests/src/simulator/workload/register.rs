@@ -28,14 +28,14 @@ pub(crate) struct Register {
     op: u64,
     hash: u64,
     executed: u64,
-    ballast_bytes: usize,
+    padding_bytes: usize,
 }
 
 const HEAD_BYTES: usize = 24;
 
 impl Register {
     pub(crate) fn new(ballast_bytes: usize) -> Self {
-        Register { ballast_bytes, ..Register::default() }
+        Register { padding_bytes: ballast_bytes, ..Register::default() }
     }
 
     /// Op and hash in a snapshot or an answer.
@@ -54,14 +54,14 @@ impl StateMachine for Register {
 
     fn snapshot(&self) -> Vec<u8> {
         let mut bytes = [self.op.to_le_bytes(), self.hash.to_le_bytes(), self.executed.to_le_bytes()].concat();
-        bytes.extend((0..self.ballast_bytes).map(|at| (self.hash >> (8 * (at % 8))) as u8 ^ (at / 8) as u8));
+        bytes.extend((0..self.padding_bytes).map(|at| (self.hash >> (8 * (at % 8))) as u8 ^ (at / 8) as u8));
         bytes
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         let word = |at| word(snapshot, at).ok_or_else(|| format!("{} bytes are too few", snapshot.len()));
         (self.op, self.hash, self.executed) = (word(0)?, word(8)?, word(16)?);
-        if snapshot.len() != HEAD_BYTES + self.ballast_bytes || self.snapshot() != snapshot {
+        if snapshot.len() != HEAD_BYTES + self.padding_bytes || self.snapshot() != snapshot {
             return Err("the snapshot is not whole".to_owned());
         }
         Ok(())

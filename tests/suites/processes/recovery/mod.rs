@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use lock_client::{Builder, DeadSession, LockClient, Mode, RecoveryError, RetainedLocks};
 use lock_protocol::{LockServiceClient, RecoveryAnswer, RecoveryReport, RecoveryStep, Refusal};
-use plumeria_tests::lab::{Blow, Cluster, Turn, views};
+use plumeria_tests::lab::{Cluster, StopSignal, Turn, views};
 use test_cluster::wait::until_async;
 use tokio::sync::Semaphore;
 use volume::Volume;
@@ -35,8 +35,8 @@ struct Fixture {
     volume: Arc<Volume>,
     endpoints: Vec<String>,
     /// The number of recoveries that have started, and the permits that let them continue past their first half.
-    begun: Arc<AtomicU64>,
-    go_on: Arc<Semaphore>,
+    recoveries_started: Arc<AtomicU64>,
+    continue_permits: Arc<Semaphore>,
 }
 
 impl Fixture {
@@ -61,17 +61,17 @@ impl Fixture {
 
     async fn recover(self, dead: DeadSession) -> Result<(), RecoveryError> {
         self.volume.fence(dead.session, dead.token).map_err(RecoveryError::new)?;
-        self.begun.fetch_add(1, Ordering::SeqCst);
-        self.go_on.acquire().await.expect("it is never closed").forget();
+        self.recoveries_started.fetch_add(1, Ordering::SeqCst);
+        self.continue_permits.acquire().await.expect("it is never closed").forget();
         self.volume.replay(dead.session, dead.token).map_err(RecoveryError::new)
     }
 
     fn allow_recoveries(&self, recoveries: usize) {
-        self.go_on.add_permits(recoveries);
+        self.continue_permits.add_permits(recoveries);
     }
 
     async fn wait_for_recoveries_to_start(&self, recoveries: u64) {
-        until_async("a recovery begins", async || self.begun.load(Ordering::SeqCst) >= recoveries).await;
+        until_async("a recovery begins", async || self.recoveries_started.load(Ordering::SeqCst) >= recoveries).await;
     }
 }
 
@@ -81,7 +81,12 @@ async fn start_fixture() -> (Cluster, Fixture) {
     cluster.agree_on_any_view().await.expect("they serve");
     let begun = Arc::new(AtomicU64::new(0));
     let go_on = Arc::new(Semaphore::new(0));
-    let stage = Fixture { volume: Arc::new(Volume::default()), endpoints: cluster.endpoints(), begun, go_on };
+    let stage = Fixture {
+        volume: Arc::new(Volume::default()),
+        endpoints: cluster.endpoints(),
+        recoveries_started: begun,
+        continue_permits: go_on,
+    };
     (cluster, stage)
 }
 
@@ -184,14 +189,14 @@ fn a_recovery_continues_under_the_next_primary_and_is_not_started_twice() {
         stage.wait_for_recoveries_to_start(1).await;
         let reading = read(&stage, &mate, "a");
         let killed = cluster.agree_on_any_view().await.expect("they serve");
-        cluster.stop(killed.primary, Blow::Kill).await.expect("killed");
+        cluster.stop(killed.primary, StopSignal::Kill).await.expect("killed");
         let others = (1..=3).filter(|id| *id != killed.primary);
         cluster.agree(&views(killed.view + 1..=u64::MAX, others)).await.expect("they serve");
         assert_eq!(retained_locks(&mate).await[0].session, dying.session(), "the next primary knows");
         assert!(!reading.is_finished());
         stage.allow_recoveries(1);
         assert_eq!(reading.await.expect("it reads").0, Some(17));
-        assert_eq!(stage.begun.load(Ordering::SeqCst), 1);
+        assert_eq!(stage.recoveries_started.load(Ordering::SeqCst), 1);
     });
 }
 
@@ -223,7 +228,7 @@ fn a_client_that_closes_leaves_nothing_to_recover() {
         write(&stage, &closing, "a", 17).await;
         closing.close().await.expect("closed in order");
         assert_eq!(read(&stage, &mate, "a").await.expect("it reads").0, Some(17));
-        assert_eq!(stage.begun.load(Ordering::SeqCst), 0);
+        assert_eq!(stage.recoveries_started.load(Ordering::SeqCst), 0);
     });
 }
 

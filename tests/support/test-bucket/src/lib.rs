@@ -42,7 +42,7 @@ pub struct S3Server {
 }
 
 /// Returns the path of the server binary, or `None` if it is not installed.
-pub fn program() -> Option<PathBuf> {
+pub fn binary_path() -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join("weed")).find(|path| path.is_file())
 }
 
@@ -52,7 +52,7 @@ impl S3Server {
     /// # Panics
     /// Panics if the binary is missing or fails to start.
     pub fn start(files: &Path) -> Self {
-        let program = program().expect("`weed` is in PATH; conda-forge has it in the package seaweedfs");
+        let program = binary_path().expect("`weed` is in PATH; conda-forge has it in the package seaweedfs");
         let dir = TempDir::with_prefix_in("s3-", files).expect("a directory");
         let keys = format!(r#"{{"accessKey":"{ACCESS_KEY}","secretKey":"{SECRET_KEY}"}}"#);
         let users = format!(r#"{{"identities":[{{"name":"test","credentials":[{keys}],"actions":["Admin"]}}]}}"#);

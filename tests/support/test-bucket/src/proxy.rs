@@ -25,7 +25,7 @@ pub enum Fault {
     /// The request and response bodies are limited to this many bytes per second.
     Throttle(u64),
     /// The proxy responds with this HTTP status and S3 error code. The server never gets the request.
-    Refuse(u16, &'static str),
+    Reject(u16, &'static str),
     /// The server executes the request, but the connection is closed without a response.
     LoseAnswer,
     /// The server executes the request, but the connection stays silent until the client closes it.
@@ -47,7 +47,7 @@ pub enum Fault {
 
 impl Fault {
     /// The response from a full bucket.
-    pub const FULL: Fault = Fault::Refuse(507, "InsufficientStorage");
+    pub const FULL: Fault = Fault::Reject(507, "InsufficientStorage");
     /// One fault of each kind that a client can recover from by retrying.
     pub const TRANSIENT: [Fault; 11] = [
         Fault::Hang,
@@ -55,8 +55,8 @@ impl Fault {
         Fault::Delay(Duration::from_millis(300)),
         Fault::Delay(Duration::from_secs(5)),
         Fault::Throttle(200_000),
-        Fault::Refuse(500, "InternalError"),
-        Fault::Refuse(503, "SlowDown"),
+        Fault::Reject(500, "InternalError"),
+        Fault::Reject(503, "SlowDown"),
         Fault::LoseAnswer,
         Fault::HangAnswer,
         Fault::CutAnswer,
@@ -109,7 +109,7 @@ struct Shared {
     rule: Mutex<Rule>,
     counts: Mutex<Counts>,
     /// Time at which the link of [`Fault::Uplink`] is free again.
-    uplink: Mutex<Instant>,
+    uplink_free_at: Mutex<Instant>,
     is_dropped: AtomicBool,
 }
 
@@ -118,13 +118,13 @@ impl Proxy {
     ///
     /// # Panics
     /// Panics if no port is free.
-    pub fn before(endpoint: &str) -> Self {
+    pub fn in_front_of(endpoint: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let shared = Arc::new(Shared {
             server: endpoint.trim_start_matches("http://").to_owned(),
             rule: Mutex::new(Box::new(|_| None)),
             counts: Mutex::default(),
-            uplink: Mutex::new(Instant::now()),
+            uplink_free_at: Mutex::new(Instant::now()),
             is_dropped: AtomicBool::new(false),
         });
         let proxy = Proxy { address: listener.local_addr().expect("an address"), shared: Arc::clone(&shared) };
@@ -217,7 +217,7 @@ impl Shared {
             }
             let mut answer = match fault {
                 Some(Fault::Hang | Fault::Drop) => Vec::new(),
-                Some(Fault::Refuse(status, code)) => error_response(&request, status, code),
+                Some(Fault::Reject(status, code)) => error_response(&request, status, code),
                 Some(Fault::ConfirmOther) => {
                     format!("HTTP/1.1 200 OK\r\nETag: \"{:032}\"\r\nContent-Length: 0\r\n\r\n", 0).into()
                 }
@@ -252,7 +252,7 @@ impl Shared {
     }
 
     fn pass_uplink(&self, bytes: usize, rate: u64) {
-        let mut free = lock(&self.uplink);
+        let mut free = lock(&self.uplink_free_at);
         let now = Instant::now();
         *free = now.max(*free) + Duration::from_secs_f64(bytes as f64 / rate as f64);
         let wait = *free - now;
@@ -352,7 +352,7 @@ mod tests {
     fn each_fault_decides_what_the_server_and_the_client_get() {
         let server = TcpListener::bind("127.0.0.1:0").expect("a port");
         let (executed, executions) = mpsc::channel();
-        let proxy = Proxy::before(&format!("http://{}", server.local_addr().expect("an address")));
+        let proxy = Proxy::in_front_of(&format!("http://{}", server.local_addr().expect("an address")));
         spawn(move || {
             for mut stream in server.incoming().flatten() {
                 let mut reader = BufReader::new(&stream);

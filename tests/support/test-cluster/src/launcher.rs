@@ -48,7 +48,7 @@ pub struct Launcher<P> {
     /// Size of each member's log in MiB.
     pub log_mib: u64,
     /// Extra arguments for each member.
-    pub extra: Vec<Vec<String>>,
+    pub extra_arguments: Vec<Vec<String>>,
     /// Environment variables of all members.
     pub environment: Vec<(String, String)>,
     /// Whether empty members create their cluster without `lockctl init`. The default is `true`.
@@ -93,7 +93,7 @@ impl<P: Program> Launcher<P> {
             witnesses: BTreeSet::new(),
             spares: BTreeSet::new(),
             log_mib: 8,
-            extra: vec![Vec::new(); count],
+            extra_arguments: vec![Vec::new(); count],
             environment: Vec::new(),
             auto_init: true,
             members: (0..count).map(|_| None).collect(),
@@ -138,7 +138,7 @@ impl<P> Launcher<P> {
         let log_mib = self.log_mib.to_string();
         let own =
             ["--id", &id.to_string(), "--cluster", &list.join(","), "--data-dir", &data_dir, "--log-mib", &log_mib];
-        own.into_iter().map(str::to_owned).chain(self.extra[id - 1].clone()).collect()
+        own.into_iter().map(str::to_owned).chain(self.extra_arguments[id - 1].clone()).collect()
     }
 
     /// Returns the directory or mount point that serves as a member's disk.
@@ -165,12 +165,12 @@ impl<P> Launcher<P> {
     }
 
     /// Returns a member's log across all its runs.
-    pub fn logged(&self, id: usize) -> String {
+    pub fn read_log(&self, id: usize) -> String {
         std::fs::read_to_string(self.log(id)).expect("its log")
     }
 
     /// Returns the tail of every log, for a failure report.
-    pub fn last_words(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let end = |id| {
             let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
@@ -242,7 +242,7 @@ impl<P> Drop for Launcher<P> {
             drop(child.wait());
         }
         if std::thread::panicking() {
-            eprint!("{}", self.last_words());
+            eprint!("{}", self.log_tail());
         }
     }
 }

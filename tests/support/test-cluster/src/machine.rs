@@ -21,7 +21,7 @@ pub struct Machine {
 
 impl Machine {
     /// Describes this machine. Unknown values are 0 or empty.
-    pub fn look() -> Machine {
+    pub fn current() -> Machine {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let load = read("/proc/loadavg");
         Machine {

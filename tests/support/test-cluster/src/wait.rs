@@ -8,22 +8,22 @@ use crate::DEADLINE;
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        tokio::time::sleep(pause(began, DEADLINE, what)).await;
+        tokio::time::sleep(poll_interval(began, DEADLINE, what)).await;
     }
 }
 
 /// Like [`found`], for a condition that makes calls.
 pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    found(what, async || holds().await.then_some(())).await;
+    until_some(what, async || holds().await.then_some(())).await;
 }
 
 /// Repeats the search until it finds a value. Its calls can run into a failover, so it gets twice the [`DEADLINE`].
-pub async fn found<T>(what: &str, mut search: impl AsyncFnMut() -> Option<T>) -> T {
+pub async fn until_some<T>(what: &str, mut search: impl AsyncFnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
         match search().await {
             Some(found) => return found,
-            None => tokio::time::sleep(pause(began, 2 * DEADLINE, what)).await,
+            None => tokio::time::sleep(poll_interval(began, 2 * DEADLINE, what)).await,
         }
     }
 }
@@ -32,17 +32,17 @@ pub async fn found<T>(what: &str, mut search: impl AsyncFnMut() -> Option<T>) ->
 pub fn block_until(deadline: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        std::thread::sleep(pause(began, deadline, what));
+        std::thread::sleep(poll_interval(began, deadline, what));
     }
 }
 
 /// Waits up to [`DEADLINE`] for the future, and returns its result.
-pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
+pub async fn with_deadline<F: Future>(what: &str, future: F) -> F::Output {
     tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("not within {DEADLINE:?}: {what}"))
 }
 
 /// Time until the next check. It grows, because checking can take CPU time away from whatever the test is waiting for.
-fn pause(began: Instant, deadline: Duration, what: &str) -> Duration {
+fn poll_interval(began: Instant, deadline: Duration, what: &str) -> Duration {
     assert!(began.elapsed() < deadline, "not within {deadline:?}: {what}");
     (began.elapsed() / 20).clamp(Duration::from_micros(200), Duration::from_millis(50))
 }

@@ -42,11 +42,11 @@ pub(super) struct Pending {
     mount: MountId,
     entries: VecDeque<Entry>,
     /// How many of the oldest entries the store may have executed. These must not change.
-    sent: usize,
+    sent_entries: usize,
     /// Number of records that the store has confirmed. One operation can have several records.
-    confirmed: u64,
+    confirmed_records: u64,
     /// Sequence number of the last operation.
-    last: RecordNumber,
+    last_number: RecordNumber,
     /// The last extent number assigned. Extents are numbered in record order, because the store's members remove unused
     /// extents up to the last one that they know about.
     last_extent: u64,
@@ -83,9 +83,9 @@ impl Pending {
         Pending {
             mount,
             entries: VecDeque::default(),
-            sent: 0,
-            confirmed: 0,
-            last: 0,
+            sent_entries: 0,
+            confirmed_records: 0,
+            last_number: 0,
             last_extent,
             to_store: VecDeque::default(),
             abandoned: HashMap::default(),
@@ -136,7 +136,7 @@ impl Pending {
 
     /// Appends an operation's record, and assigns ids to its extents.
     pub(super) fn append(&mut self, mut record: Record, new: NewExtents) -> RecordNumber {
-        self.last += 1;
+        self.last_number += 1;
         let unnamed = record.changes.iter_mut().filter_map(|change| match change {
             Change::Refer { extent, .. } => Some(extent),
             _ => None,
@@ -151,13 +151,13 @@ impl Pending {
         self.to_store.extend(extents.iter().cloned());
         self.record_bytes += record.size_bytes();
         self.entries.push_back(Entry {
-            number: self.last,
+            number: self.last_number,
             record,
             extents,
             size_before: new.size_before,
             is_replayed: false,
         });
-        self.last
+        self.last_number
     }
 
     /// Records which members have an extent. Returns `false` if no record refers to it.
@@ -200,9 +200,9 @@ impl Pending {
     /// because operations on other files are then waiting for room.
     pub(super) fn last_independent(&self) -> RecordNumber {
         if self.record_bytes >= PENDING_MAX_BYTES {
-            return self.last;
+            return self.last_number;
         }
-        let uploading = self.uploading_files(self.last);
+        let uploading = self.uploading_files(self.last_number);
         let last = self.entries.iter().rev().find(|entry| entry.is_independent_of(&uploading));
         last.map_or(0, |entry| entry.number)
     }
@@ -212,7 +212,7 @@ impl Pending {
     pub(super) fn divert(&mut self, upto: RecordNumber) -> Vec<Diverted> {
         let mut diverted = Vec::new();
         // Entries that have been sent must not change. Take the others out, and put them back in the same order.
-        for mut entry in self.entries.split_off(self.sent) {
+        for mut entry in self.entries.split_off(self.sent_entries) {
             if entry.number > upto || entry.is_ready() {
                 self.entries.push_back(entry);
                 continue;
@@ -282,7 +282,7 @@ impl Pending {
 
             let count = records.len();
             let mount = self.mount;
-            let number = self.confirmed + taken as u64 + 1;
+            let number = self.confirmed_records + taken as u64 + 1;
             let commit = if self.is_replaying() {
                 Command::Replay { mount, number, records }
             } else {
@@ -293,14 +293,14 @@ impl Pending {
         }
 
         // An earlier request may have carried more records than this one.
-        self.sent = self.sent.max(taken);
+        self.sent_entries = self.sent_entries.max(taken);
         commits
     }
 
     /// Called when the store has confirmed the oldest records. Returns the last operation that it now has.
     pub(super) fn on_confirmed(&mut self, count: usize) -> RecordNumber {
-        self.sent -= count;
-        self.confirmed += count as u64;
+        self.sent_entries -= count;
+        self.confirmed_records += count as u64;
         let mut written = 0;
         for entry in self.entries.drain(..count) {
             self.record_bytes -= entry.record.size_bytes();
@@ -313,7 +313,7 @@ impl Pending {
     /// Drops the records that the store executed without us seeing a confirmation. `executed` counts all of the
     /// session's records. Returns `false` if the store cannot have executed that many, or has already confirmed more.
     pub(super) fn drop_executed(&mut self, executed: u64) -> bool {
-        let count = executed.checked_sub(self.confirmed).filter(|count| *count <= self.sent as u64);
+        let count = executed.checked_sub(self.confirmed_records).filter(|count| *count <= self.sent_entries as u64);
         count.map(|count| self.on_confirmed(count as usize)).is_some()
     }
 
@@ -329,7 +329,7 @@ impl Pending {
     /// The others are notes about open files and their locks, or only move data.
     pub(super) fn take_changes(&mut self) -> Vec<(Record, NewExtents)> {
         self.forget_copies();
-        let empty = Pending { last: self.last, ..Pending::new(self.mount, self.last_extent) };
+        let empty = Pending { last_number: self.last_number, ..Pending::new(self.mount, self.last_extent) };
         let changes =
             std::mem::replace(self, empty).entries.into_iter().filter(|entry| entry.updated_inode().is_some());
         let parts = |Entry { record, extents, size_before, .. }| {

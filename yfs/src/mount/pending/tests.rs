@@ -11,9 +11,9 @@ fn inode(size: u64) -> Inode {
         links: 1,
         size,
         device: 0,
-        accessed: time,
-        modified: time,
-        changed: time,
+        accessed_at: time,
+        modified_at: time,
+        changed_at: time,
         extra,
     }
 }

@@ -13,7 +13,7 @@ use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
 use super::format::{self, HEADER_BYTES, Link, Node, PAGE_BYTES, Widths};
-use super::walk::{self, Found, damaged, strictly};
+use super::walk::{self, Found, damage_error, stop_at_damage};
 
 /// Set in a recorded checksum that came from the page's parent. The others are CRCs of whole pages.
 const FROM_PARENT: u32 = 1;
@@ -44,15 +44,15 @@ impl VerifiedFile {
     pub(crate) fn open(file: File) -> io::Result<Arc<Self>> {
         let header = walk::header(&file)?;
         let this = VerifiedFile::new(file);
-        let slot = format::slot(&header);
+        let slot = format::last_commit_slot(&header);
         if !format::has_known_layout(&header) || !format::is_intact_slot(&slot) {
-            return Err(damaged(0));
+            return Err(damage_error(0));
         }
         let mut note = |found: Found<'_>| {
             if let Found::Page(offset, page) = found {
                 this.record_checksum(offset, crc(page));
             }
-            strictly(found)
+            stop_at_damage(found)
         };
         let [own, internal] = format::table_list_roots(&slot);
         for (root, widths) in walk::tables(&this.file, internal, &mut note)? {
@@ -75,7 +75,7 @@ impl VerifiedFile {
             let _header = self.header.lock();
             walk::header(&self.file)?
         };
-        walk::walk_last_commit(&self.file, &header, Some(&keys), &mut strictly)
+        walk::walk_last_commit(&self.file, &header, Some(&keys), &mut stop_at_damage)
     }
 
     fn record_checksum(&self, offset: u64, checksum: u32) {
@@ -116,7 +116,7 @@ impl StorageBackend for Backend {
         if offset < HEADER_BYTES as u64 || self.verified.is_intact(offset, out) {
             Ok(())
         } else {
-            Err(damaged(offset).into())
+            Err(damage_error(offset).into())
         }
     }
 

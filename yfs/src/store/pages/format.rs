@@ -67,7 +67,7 @@ pub(super) fn has_known_layout(header: &[u8; HEADER_BYTES]) -> bool {
 }
 
 /// The last commit's slot.
-pub(super) fn slot(header: &[u8; HEADER_BYTES]) -> Vec<u8> {
+pub(super) fn last_commit_slot(header: &[u8; HEADER_BYTES]) -> Vec<u8> {
     header[SLOTS + usize::from(header[FLAGS] & 1) * SLOT_BYTES..][..SLOT_BYTES].to_vec()
 }
 
@@ -116,12 +116,13 @@ struct Column {
     start: usize,
     width: Option<usize>,
     /// Offset of the table of item end offsets, which only exists if the width is not fixed.
-    ends: usize,
+    ends_offset: usize,
 }
 
 impl Column {
     fn end_of(self, page: &[u8], index: usize) -> Option<usize> {
-        self.width.map_or_else(|| number(page, self.ends + 4 * index), |width| Some(self.start + width * (index + 1)))
+        self.width
+            .map_or_else(|| number(page, self.ends_offset + 4 * index), |width| Some(self.start + width * (index + 1)))
     }
 
     fn end(self, page: &[u8]) -> Option<usize> {
@@ -141,12 +142,12 @@ fn columns(page: &[u8], widths: Widths) -> Option<(Column, Option<Column>)> {
     let [key_ends, value_ends] = [widths.key, widths.value].map(|width| if width.is_none() { 4 * count } else { 0 });
     match page[0] {
         LEAF => {
-            let keys = Column { count, start: 4 + key_ends + value_ends, width: widths.key, ends: 4 };
-            Some((keys, Some(Column { count, start: keys.end(page)?, width: widths.value, ends: 4 + key_ends })))
+            let keys = Column { count, start: 4 + key_ends + value_ends, width: widths.key, ends_offset: 4 };
+            Some((keys, Some(Column { count, start: keys.end(page)?, width: widths.value, ends_offset: 4 + key_ends })))
         }
         BRANCH => {
             let ends = 8 + 24 * (count + 1);
-            Some((Column { count, start: ends + key_ends, width: widths.key, ends }, None))
+            Some((Column { count, start: ends + key_ends, width: widths.key, ends_offset: ends }, None))
         }
         _ => None,
     }

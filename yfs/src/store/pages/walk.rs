@@ -22,7 +22,7 @@ pub(crate) enum Found<'a> {
 pub(super) type Visitor<'a> = &'a mut dyn FnMut(Found<'_>) -> io::Result<()>;
 
 /// A visitor that stops the walk at the first damage.
-pub(super) fn strictly(found: Found<'_>) -> io::Result<()> {
+pub(super) fn stop_at_damage(found: Found<'_>) -> io::Result<()> {
     if let Found::Damage(error) = found { Err(error) } else { Ok(()) }
 }
 
@@ -50,9 +50,9 @@ pub(super) fn walk_last_commit(
     keys: Option<&Range<&[u8]>>,
     visit: Visitor<'_>,
 ) -> io::Result<()> {
-    let mut slot = format::slot(header);
+    let mut slot = format::last_commit_slot(header);
     if !format::is_intact_slot(&slot) {
-        visit(Found::Damage(damaged(0)))?;
+        visit(Found::Damage(damage_error(0)))?;
         if !correct_bit_flip(&mut slot, usize::MAX, format::is_intact_slot) {
             return visit(Found::Gap);
         }
@@ -85,7 +85,7 @@ pub(super) fn walk(
     let Some(page) = read_page(file, link, widths, visit)? else { return visit(Found::Gap) };
     visit(Found::Page(link.offset, &page))?;
 
-    match format::node(&page, widths).ok_or_else(|| damaged(link.offset))? {
+    match format::node(&page, widths).ok_or_else(|| damage_error(link.offset))? {
         Node::Leaf(rows) => {
             for (key, value) in rows {
                 visit(Found::Row(key, value))?;
@@ -120,7 +120,7 @@ fn read_page(file: &File, link: Link, widths: Widths, visit: Visitor<'_>) -> io:
         return Ok(Some(page));
     }
 
-    visit(Found::Damage(damaged(link.offset)))?;
+    visit(Found::Damage(damage_error(link.offset)))?;
     // The flipped bit may be in the fields that determine the used length, so always search a minimum length.
     let suspect_bytes = format::used_bytes(&page, widths).unwrap_or(0).max(PAGE_BYTES);
     let is_corrected = correct_bit_flip(&mut page, suspect_bytes, is_whole);
@@ -137,6 +137,6 @@ fn correct_bit_flip(bytes: &mut [u8], suspect_bytes: usize, is_whole: impl Fn(&[
     })
 }
 
-pub(super) fn damaged(offset: u64) -> io::Error {
+pub(super) fn damage_error(offset: u64) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the page at offset {offset} is damaged"))
 }

@@ -7,25 +7,25 @@ use super::space;
 use crate::model::inode::{Ino, Name};
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX, ENTRIES_MAX};
 use crate::model::ranges::{RangeLock, Ranges};
-use crate::model::service::{Ask, Block, FoundInode, StoreAnswer};
+use crate::model::service::{Block, FoundInode, Query, StoreAnswer};
 
 /// Maximum total size of the answers to one request, in bytes. They must fit in a frame.
 const ANSWERS_MAX_BYTES: usize = 3 << 20;
 
 /// Answers all queries. Returns `None` if the answers do not fit in a frame.
-pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Ask>) -> Option<Vec<StoreAnswer>> {
+pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Query>) -> Option<Vec<StoreAnswer>> {
     let mut size_bytes = 0;
     let mut answers = Vec::with_capacity(asks.len());
     for ask in asks {
         let answer = match ask {
-            Ask::Inode(ino) => inode(image, ino),
-            Ask::Mount(mount) => StoreAnswer::Mount(head.mounts.contains_key(&mount)),
-            Ask::Entry(dir, name) => StoreAnswer::Entry(image.entry(dir, &name)),
-            Ask::Entries(dir, after) => entries(image, dir, after),
-            Ask::BlockCount(ino) => StoreAnswer::BlockCount(image.block_count(ino)),
-            Ask::Seek { ino, from, wants_data } => space::seek(image, ino, from, wants_data),
-            Ask::Untidy { ino, window } => StoreAnswer::Untidy(space::untidy_pieces(image, ino, window)),
-            Ask::Blocks { ino, first, count } | Ask::PatchedBlocks { ino, first, count } => {
+            Query::Inode(ino) => inode(image, ino),
+            Query::Mount(mount) => StoreAnswer::Mount(head.mounts.contains_key(&mount)),
+            Query::Entry(dir, name) => StoreAnswer::Entry(image.entry(dir, &name)),
+            Query::Entries(dir, after) => entries(image, dir, after),
+            Query::BlockCount(ino) => StoreAnswer::BlockCount(image.block_count(ino)),
+            Query::Seek { ino, from, wants_data } => space::seek(image, ino, from, wants_data),
+            Query::Untidy { ino, window } => StoreAnswer::Untidy(space::untidy_pieces(image, ino, window)),
+            Query::Blocks { ino, first, count } | Query::PatchedBlocks { ino, first, count } => {
                 StoreAnswer::Blocks(image.blocks(ino, first, first.saturating_add(count.min(BLOCKS_MAX))))
             }
         };

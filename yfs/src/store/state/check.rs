@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rustix::fs::FileType;
 
-use super::checkpoints::Saved;
+use super::checkpoints::HeadRow;
 use super::image::{ExtentUse, Object};
 use super::keys::{self, Key, Part};
 use crate::model::change::ExtentId;
@@ -20,16 +20,16 @@ pub(crate) struct Checker {
     /// Removed inodes that still have objects left.
     dying: imbl::OrdSet<Ino>,
     /// The inodes, in order.
-    inodes: Vec<Seen>,
+    inodes: Vec<SeenInode>,
     /// What the entries say about each inode.
-    named: BTreeMap<Ino, Named>,
+    names_by_inode: BTreeMap<Ino, InodeNames>,
     /// The extents that files refer to, with the used blocks that no row has confirmed yet.
     extents: BTreeMap<ExtentId, (Ino, u32)>,
     problems: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct SeenInode {
     ino: Ino,
     kind: u32,
     links: u32,
@@ -40,14 +40,14 @@ struct Seen {
 struct Directory {
     parent: Ino,
     /// Number of entries according to the inode.
-    counted: u64,
+    recorded_entries: u64,
     /// Number of entries found, and how many of them are directories.
     entries: u64,
-    directories: u32,
+    subdirectories: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Named {
+struct InodeNames {
     names: u32,
     /// The type according to the entries, or 0 if they disagree.
     kind: u32,
@@ -79,7 +79,7 @@ impl Checker {
 
     /// Records the removed inodes that the head lists. Returns a problem if the head cannot be decoded.
     fn add_head(&mut self, value: &[u8]) -> Option<String> {
-        match Saved::decode(value) {
+        match HeadRow::decode(value) {
             Ok(saved) => {
                 self.dying = saved.head().upgraded.unwrap_or_default().dying;
                 None
@@ -96,7 +96,7 @@ impl Checker {
             None => 0,
         };
         match postcard::from_bytes::<ExtentUse>(value) {
-            Ok(counted) if counted.used == found => None,
+            Ok(counted) if counted.used_blocks == found => None,
             _ => Some(format!("extent {extent}: the recorded number of used blocks is wrong (expected {found})")),
         }
     }
@@ -106,24 +106,28 @@ impl Checker {
             (Part::Inode, Some(Object::Inode(known))) => {
                 let directory = match known.inode.extra {
                     Extra::Directory { parent, entries: counted, .. } => {
-                        Some(Box::new(Directory { parent, counted, entries: 0, directories: 0 }))
+                        Some(Box::new(Directory { parent, recorded_entries: counted, entries: 0, subdirectories: 0 }))
                     }
                     Extra::None | Extra::Link(_) => None,
                 };
                 let kind = known.inode.kind().as_raw_mode();
                 let links = known.inode.links;
-                self.inodes.push(Seen { ino, kind, links, directory });
+                self.inodes.push(SeenInode { ino, kind, links, directory });
             }
             (Part::Entry(_), Some(Object::Entry(entry))) => {
-                let named = self.named.entry(entry.ino).or_insert(Named { names: 0, kind: entry.kind, parent: ino });
+                let named = self.names_by_inode.entry(entry.ino).or_insert(InodeNames {
+                    names: 0,
+                    kind: entry.kind,
+                    parent: ino,
+                });
                 let kind = if named.kind == entry.kind { entry.kind } else { 0 };
-                *named = Named { names: named.names + 1, kind, parent: ino };
+                *named = InodeNames { names: named.names + 1, kind, parent: ino };
                 let seen = self.inodes.last_mut().filter(|seen| seen.ino == ino);
                 let Some(directory) = seen.and_then(|seen| seen.directory.as_mut()) else {
                     return Some(format!("inode {ino} contains a directory entry, but is not a directory"));
                 };
                 directory.entries += 1;
-                directory.directories += u32::from(entry.kind == FileType::Directory.as_raw_mode());
+                directory.subdirectories += u32::from(entry.kind == FileType::Directory.as_raw_mode());
             }
             (Part::Block(_), Some(Object::Run(run))) => {
                 self.extents.entry(run.extent).or_insert((ino, 0)).1 += run.count
@@ -147,10 +151,10 @@ impl Checker {
 
     /// Returns one line for each problem.
     pub(crate) fn finish(self) -> Vec<String> {
-        let Checker { inodes, mut named, extents, mut problems, .. } = self;
+        let Checker { inodes, names_by_inode: mut named, extents, mut problems, .. } = self;
         let wrong = inodes.iter().filter_map(|seen| inode_problem(seen, named.remove(&seen.ino)));
         problems.extend(wrong.take(PROBLEMS_MAX));
-        let absent = |(ino, named): (&Ino, &Named)| {
+        let absent = |(ino, named): (&Ino, &InodeNames)| {
             format!("directory {}: an entry refers to missing inode {ino}", named.parent)
         };
         problems.extend(named.iter().map(absent).take(PROBLEMS_MAX));
@@ -164,8 +168,8 @@ impl Checker {
 }
 
 /// Compares an inode with the entries that refer to it, and returns the first inconsistency.
-fn inode_problem(seen: &Seen, named: Option<Named>) -> Option<String> {
-    let Seen { ino, kind, links, .. } = *seen;
+fn inode_problem(seen: &SeenInode, named: Option<InodeNames>) -> Option<String> {
+    let SeenInode { ino, kind, links, .. } = *seen;
     if let Some(named) = named
         && named.kind != kind
     {
@@ -184,9 +188,9 @@ fn inode_problem(seen: &Seen, named: Option<Named>) -> Option<String> {
 
 /// Checks that a directory has exactly one name, which is in its parent, and that its entry and link counts are
 /// correct. Returns the first inconsistency.
-fn directory_problem(seen: &Seen, directory: &Directory, named: Option<Named>) -> Option<String> {
-    let Seen { ino, links, .. } = *seen;
-    let Directory { parent, counted, entries, directories } = *directory;
+fn directory_problem(seen: &SeenInode, directory: &Directory, named: Option<InodeNames>) -> Option<String> {
+    let SeenInode { ino, links, .. } = *seen;
+    let Directory { parent, recorded_entries: counted, entries, subdirectories: directories } = *directory;
     // No entry refers to the root.
     let names = if ino == Ino::ROOT { 1 } else { named.map_or(0, |named| named.names) };
     if links == 0 && entries == 0 && names == 0 {

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use super::image::Image;
 use super::keys;
 use super::machine::{Head, Store, Upgraded};
-use super::replays::Removed;
+use super::replays::RemovedMounts;
 use super::rows::{Base, Changes, Rows};
 use crate::model::service::{Marker, Totals};
 
@@ -69,22 +69,22 @@ pub(crate) trait Disk: Debug + Send {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// Last op that `rsm` has delivered.
-    pub(super) applied: u64,
+    pub(super) applied_op: u64,
     /// Last op that the state includes.
-    pub(super) included: u64,
+    pub(super) included_op: u64,
     /// First op whose command this version does not know.
-    pub(super) unknown: Option<u64>,
+    pub(super) first_unknown_op: Option<u64>,
     /// Op of the last durable checkpoint, or 0.
-    durable: u64,
+    durable_op: u64,
     /// Op of the checkpoint that is being written.
-    writing: Option<u64>,
+    writing_op: Option<u64>,
     /// Total size of the commands since the last checkpoint started, in bytes.
     command_bytes: usize,
 }
 
 /// The row that holds everything except the objects.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Saved {
+pub(crate) struct HeadRow {
     format: u8,
     pub(crate) op: u64,
     head: Head,
@@ -92,18 +92,18 @@ pub(crate) struct Saved {
     pub(crate) totals: Totals,
 }
 
-impl Saved {
+impl HeadRow {
     pub(crate) fn new(op: u64, head: &Head, image: &Image) -> Self {
-        let format = match head.removed {
+        let format = match head.removed_mounts {
             Some(_) => FORMAT_WITH_REPLAYS,
             None if head.has_patches => FORMAT_WITH_PATCHES,
             None => FORMAT,
         };
-        Saved { format, op, head: head.clone(), upgraded: head.upgraded.clone(), totals: image.totals }
+        HeadRow { format, op, head: head.clone(), upgraded: head.upgraded.clone(), totals: image.totals }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        self.head.removed.as_ref().map_or_else(|| keys::encode(self), |removed| keys::encode(&(self, removed)))
+        self.head.removed_mounts.as_ref().map_or_else(|| keys::encode(self), |removed| keys::encode(&(self, removed)))
     }
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
@@ -111,15 +111,15 @@ impl Saved {
             return Err("the database was written by a newer version of yfs".into());
         }
         let malformed = |_| "the file system's header is damaged";
-        let (mut saved, rest) = postcard::take_from_bytes::<Saved>(row).map_err(malformed)?;
+        let (mut saved, rest) = postcard::take_from_bytes::<HeadRow>(row).map_err(malformed)?;
         if saved.format == FORMAT_WITH_REPLAYS {
-            saved.head.removed = Some(postcard::from_bytes::<Removed>(rest).map_err(malformed)?);
+            saved.head.removed_mounts = Some(postcard::from_bytes::<RemovedMounts>(rest).map_err(malformed)?);
         }
         Ok(saved)
     }
 
     pub(crate) fn read(base: &dyn Base) -> Result<Self, String> {
-        Saved::decode(&base.get(&keys::HEAD).ok_or("the file system's header is missing")?)
+        HeadRow::decode(&base.get(&keys::HEAD).ok_or("the file system's header is missing")?)
     }
 
     pub(crate) fn head(&self) -> Head {
@@ -153,20 +153,20 @@ impl Marker {
 impl Store {
     /// The marker for the ops that `rsm` has delivered, or `None` without a database.
     pub(super) fn marker(&self) -> Option<Marker> {
-        self.head.upgraded.as_ref().map(|upgraded| Marker { id: upgraded.id, op: self.progress.applied })
+        self.head.upgraded.as_ref().map(|upgraded| Marker { id: upgraded.id, op: self.progress.applied_op })
     }
 
     /// All rows of the current state, as a checkpoint would store them.
     pub(crate) fn all_rows(&self) -> Rows {
         let mut rows = self.image.rows.clone();
-        rows.set(keys::HEAD, Some(Saved::new(self.progress.included, &self.head, &self.image).encode()));
+        rows.set(keys::HEAD, Some(HeadRow::new(self.progress.included_op, &self.head, &self.image).encode()));
         rows
     }
 
     /// Starts and finishes checkpoints as needed, after a command of this size.
     pub(super) fn after_command(&mut self, bytes: usize) {
         let Some(marker) = self.marker() else { return };
-        let is_new = self.progress.durable == 0 && self.progress.writing.is_none();
+        let is_new = self.progress.durable_op == 0 && self.progress.writing_op.is_none();
         // The member may have executed the upgrade before it restarted (Y9).
         if is_new && let Some(base) = self.disk.open(marker) {
             return self.adopt(base).expect("the disk has read the head");
@@ -182,7 +182,7 @@ impl Store {
     /// Starts a checkpoint, unless one is running or the database is up to date.
     pub(crate) fn checkpoint(&mut self) {
         self.finish_checkpoint(false);
-        let Progress { included, durable, writing, .. } = self.progress;
+        let Progress { included_op: included, durable_op: durable, writing_op: writing, .. } = self.progress;
         let Some(Marker { id, .. }) = self.marker() else { return };
         if writing.is_some() {
             return;
@@ -196,26 +196,26 @@ impl Store {
         } else {
             self.image.rows = self.all_rows();
             self.disk.write(self.image.rows.freeze(), durable == 0);
-            self.progress.writing = Some(included);
+            self.progress.writing_op = Some(included);
             self.progress.command_bytes = 0;
         }
     }
 
     /// Switches to the running checkpoint if it is durable.
     pub(crate) fn finish_checkpoint(&mut self, waits: bool) {
-        if let Some(op) = self.progress.writing
+        if let Some(op) = self.progress.writing_op
             && let Some(base) = self.disk.written(waits)
         {
             self.image.rows.rebase(base);
-            self.progress.durable = op;
-            self.progress.writing = None;
+            self.progress.durable_op = op;
+            self.progress.writing_op = None;
         }
     }
 
     /// Returns the next part of a marker, which is empty until the database includes the op (Y8).
     pub(super) fn marker_part(&mut self, marker: Marker) -> SnapshotPart {
         self.finish_checkpoint(false);
-        if self.progress.durable >= marker.op {
+        if self.progress.durable_op >= marker.op {
             return SnapshotPart { bytes: marker.to_snapshot(), is_last: true };
         }
         self.checkpoint();
@@ -225,17 +225,18 @@ impl Store {
     pub(super) fn restore_marker(&mut self, marker: Marker) -> Result<(), String> {
         self.finish_checkpoint(true);
         let base = self.disk.fetch(marker)?;
-        self.progress.applied = marker.op;
+        self.progress.applied_op = marker.op;
         self.adopt(base)
     }
 
     /// Replaces the state with that of a checkpoint.
     fn adopt(&mut self, base: Arc<dyn Base>) -> Result<(), String> {
-        let saved = Saved::read(&*base)?;
+        let saved = HeadRow::read(&*base)?;
         self.head = saved.head();
-        self.image = Image::new(Rows::on(base), saved.totals);
-        let applied = self.progress.applied;
-        self.progress = Progress { applied, included: saved.op, durable: saved.op, ..Progress::default() };
+        self.image = Image::new(Rows::with_base(base), saved.totals);
+        let applied = self.progress.applied_op;
+        self.progress =
+            Progress { applied_op: applied, included_op: saved.op, durable_op: saved.op, ..Progress::default() };
         Ok(())
     }
 }

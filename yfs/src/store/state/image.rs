@@ -21,7 +21,7 @@ const OBJECT_BYTES: u64 = 100;
 /// The value of a part. Its variant matches that of the key's [`Part`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Object {
-    Inode(Box<Known>),
+    Inode(Box<StoredInode>),
     /// A file's byte-range locks.
     Ranges(Ranges),
     Attribute(Bytes),
@@ -56,7 +56,7 @@ pub(crate) struct Run {
 
 /// An inode, and the newest lock under which a mount has used it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Known {
+pub(crate) struct StoredInode {
     pub(crate) inode: Inode,
     pub(crate) lock: LockAge,
 }
@@ -68,10 +68,10 @@ pub(crate) type LockAge = (u32, Token);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExtentUse {
     /// Number of blocks in use.
-    pub(crate) used: u32,
+    pub(crate) used_blocks: u32,
     /// Total number of blocks. Format 1 snapshots do not include this, so it may be too small, and may differ between
     /// members. No command's result depends on it.
-    pub(crate) blocks: u32,
+    pub(crate) total_blocks: u32,
 }
 
 /// All objects.
@@ -103,7 +103,7 @@ impl Image {
         self.rows.get(&Key::new(ino, part).to_bytes()).map(|value| decode(&value))
     }
 
-    pub(crate) fn known(&self, ino: Ino) -> Option<Known> {
+    pub(crate) fn stored_inode(&self, ino: Ino) -> Option<StoredInode> {
         match self.get(ino, Part::Inode) {
             Some(Object::Inode(known)) => Some(*known),
             _ => None,
@@ -111,7 +111,7 @@ impl Image {
     }
 
     pub(crate) fn inode(&self, ino: Ino) -> Option<Inode> {
-        self.known(ino).map(|known| known.inode)
+        self.stored_inode(ino).map(|known| known.inode)
     }
 
     pub(crate) fn entry(&self, dir: Ino, name: &Name) -> Option<Entry> {
@@ -194,24 +194,24 @@ impl Image {
         // Count the new object first, so that an extent that both objects use is not dropped in between.
         if let Some(run) = object.as_ref().and_then(Object::run) {
             self.change_use(run.extent, |was| ExtentUse {
-                used: was.used + run.count,
-                blocks: was.blocks.max(run.first + run.count),
+                used_blocks: was.used_blocks + run.count,
+                total_blocks: was.total_blocks.max(run.first + run.count),
             });
         }
         if let Some(run) = before.as_ref().and_then(Object::run) {
-            self.change_use(run.extent, |was| ExtentUse { used: was.used - run.count, ..was });
+            self.change_use(run.extent, |was| ExtentUse { used_blocks: was.used_blocks - run.count, ..was });
         }
     }
 
     fn change_use(&mut self, extent: ExtentId, change: impl FnOnce(ExtentUse) -> ExtentUse) {
         let was = self.extent_use(extent).unwrap_or_default();
-        let is = Some(change(was)).filter(|is| is.used > 0);
+        let is = Some(change(was)).filter(|is| is.used_blocks > 0);
         self.rows.set(keys::of_extent(extent), is.as_ref().map(encode));
         self.dropped.extend(is.is_none().then_some(extent));
         let is = is.unwrap_or_default();
         let totals = &mut self.totals;
-        totals.used_bytes = totals.used_bytes + start_of(is.used) - start_of(was.used);
-        totals.extent_bytes = totals.extent_bytes + start_of(is.blocks) - start_of(was.blocks);
+        totals.used_bytes = totals.used_bytes + start_of(is.used_blocks) - start_of(was.used_blocks);
+        totals.extent_bytes = totals.extent_bytes + start_of(is.total_blocks) - start_of(was.total_blocks);
     }
 
     /// Removes up to `limit` of an inode's objects, starting with the inode itself. Returns whether none are left.
@@ -386,8 +386,8 @@ fn space(key: &Key, object: &Object) -> u64 {
         Object::Patched(patched) => patched.patches.size_bytes(),
         Object::Ranges(ranges) => ranges.0.len() * size_of::<RangeLock>(),
         Object::Inode(known) => match &known.inode.extra {
-            Extra::Link(target) => size_of::<Known>() + target.len(),
-            Extra::None | Extra::Directory { .. } => size_of::<Known>(),
+            Extra::Link(target) => size_of::<StoredInode>() + target.len(),
+            Extra::None | Extra::Directory { .. } => size_of::<StoredInode>(),
         },
     };
     OBJECT_BYTES + (name + value) as u64

@@ -32,10 +32,10 @@ use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::{Disk, Progress};
-use super::image::{Image, Known, LockAge, Object};
+use super::image::{Image, LockAge, Object, StoredInode};
 use super::keys::{Key, Part};
 use super::records;
-use super::replays::{self, Removed};
+use super::replays::{self, RemovedMounts};
 use super::replication::SnapshotInProgress;
 use crate::model::change::{
     BucketAddress, BucketUse, Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, SpaceUsed,
@@ -70,7 +70,7 @@ pub(crate) struct Head {
     /// Hash of all executed commands.
     pub(super) hash: u64,
     /// The id of the lock cluster that the mounts use.
-    pub(crate) locks: u128,
+    pub(crate) lock_cluster: u128,
     /// Number of lock services used so far, including the current one. Fencing tokens from earlier services count as
     /// older than all tokens from the current one.
     pub(crate) lock_services: u32,
@@ -88,7 +88,7 @@ pub(crate) struct Head {
     pub(crate) has_patches: bool,
     /// `None` until [`Command::UseReplays`]. The database stores it after the head.
     #[serde(skip)]
-    pub(crate) removed: Option<Removed>,
+    pub(crate) removed_mounts: Option<RemovedMounts>,
 }
 
 /// The part of the head that only a store with a database has.
@@ -133,9 +133,9 @@ impl Head {
         // Mounts that joined after the backup may still be running and reach the new store, so skip their ids.
         self.last_mount += (1 << 32) + u64::from(id as u32);
         // Treat the next mount as using a new lock service, so that its locks are newer than all earlier ones.
-        self.locks = 0;
+        self.lock_cluster = 0;
         self.copies = BTreeMap::new();
-        if let Some(removed) = &mut self.removed {
+        if let Some(removed) = &mut self.removed_mounts {
             removed.clear();
         }
         self.upgraded = Some(Upgraded { id, dying, ..Upgraded::default() });
@@ -146,7 +146,7 @@ impl Head {
     }
 
     pub(crate) fn is_in_bucket(&self, extent: ExtentId) -> bool {
-        self.bucket().is_some_and(|bucket| bucket.has(extent))
+        self.bucket().is_some_and(|bucket| bucket.contains(extent))
     }
 
     /// Whether an extent must be kept (Y11). Even if no file refers to it, a record that does may still be in flight.
@@ -172,15 +172,15 @@ impl Store {
 
     /// Returns the last op at the time this member became the active primary, and the last op now.
     pub(crate) fn ops(&self) -> (u64, u64) {
-        (self.inherited_op, self.progress.included)
+        (self.inherited_op, self.progress.included_op)
     }
 
     /// The used space, as mounts count it. A store with a database has no memory limit.
-    pub(crate) fn used(&self) -> SpaceUsed {
+    pub(crate) fn space_used(&self) -> SpaceUsed {
         let Totals { object_bytes, used_bytes, .. } = self.image.totals;
         match self.head.upgraded {
-            Some(_) => SpaceUsed { memory: 0, disk: object_bytes + used_bytes },
-            None => SpaceUsed { memory: object_bytes, disk: used_bytes },
+            Some(_) => SpaceUsed { memory_bytes: 0, disk_bytes: object_bytes + used_bytes },
+            None => SpaceUsed { memory_bytes: object_bytes, disk_bytes: used_bytes },
         }
     }
 
@@ -213,12 +213,12 @@ impl Store {
             Command::Commit { mount, number, records } => self.commit(mount, number, records, false),
             Command::Replay { mount, number, records } => self.commit(mount, number, records, true),
             Command::CountExecuted(mount) => {
-                Ok(Done::Executed(self.head.removed.as_ref().and_then(|removed| removed.last_record(mount))))
+                Ok(Done::Executed(self.head.removed_mounts.as_ref().and_then(|removed| removed.last_record(mount))))
             }
             Command::UseReplays => {
                 // Each format requires the previous one: the database, then patches, then replays.
                 if self.head.has_patches {
-                    self.head.removed.get_or_insert_default();
+                    self.head.removed_mounts.get_or_insert_default();
                 }
                 Ok(Done::Known)
             }
@@ -228,7 +228,7 @@ impl Store {
                 self.head.copies.insert(member, copy);
                 Ok(Done::Known)
             }
-            Command::Remove { locks, session } => {
+            Command::Remove { lock_cluster: locks, session } => {
                 self.remove_session(locks, session);
                 Ok(Done::Removed)
             }
@@ -262,7 +262,7 @@ impl Store {
     /// Removes a session's mounts (Y3). `locks` is the cluster id of the session's lock service.
     fn remove_session(&mut self, locks: u128, session: u64) {
         // A session with another lock service can have the same number.
-        if locks != self.head.locks {
+        if locks != self.head.lock_cluster {
             return;
         }
         let ended = self.head.mounts.iter().filter(|(_, mount)| mount.session == session);
@@ -291,14 +291,14 @@ impl Store {
     }
 
     fn join(&mut self, join: Join) -> Result<Done, Denial> {
-        let Join { locks, session, place, time } = join;
-        if locks != self.head.locks {
+        let Join { lock_cluster: locks, session, place, time } = join;
+        if locks != self.head.lock_cluster {
             if !self.head.mounts.is_empty() {
                 return Err(Denial::OtherLocks);
             }
-            self.head.locks = locks;
+            self.head.lock_cluster = locks;
             self.head.lock_services += 1;
-            if let Some(removed) = &mut self.head.removed {
+            if let Some(removed) = &mut self.head.removed_mounts {
                 removed.clear();
             }
         }
@@ -339,7 +339,7 @@ impl Store {
 
     fn create_root(&mut self, time: Time) {
         let inode = Inode::empty_directory(0o755, time);
-        let root = Object::Inode(Box::new(Known { inode, lock: LockAge::default() }));
+        let root = Object::Inode(Box::new(StoredInode { inode, lock: LockAge::default() }));
         self.image.set(Key::new(Ino::ROOT, Part::Inode), Some(root));
         self.head.next_ino = Ino::ROOT.0 + 1;
     }
@@ -366,7 +366,7 @@ impl Store {
         }
 
         for record in records {
-            let made = if is_replay { self.apply_replayed_record(id, record) } else { self.make(id, record) };
+            let made = if is_replay { self.apply_replayed_record(id, record) } else { self.apply_record(id, record) };
             if let Err(denial) = made {
                 self.remove(id);
                 return Err(denial);
@@ -375,7 +375,7 @@ impl Store {
                 mount.last_record += 1;
             }
         }
-        Ok(Done::Committed(self.used()))
+        Ok(Done::Committed(self.space_used()))
     }
 
     /// Returns a change's extent if it is not on a majority of the members (Y6).
@@ -386,12 +386,12 @@ impl Store {
     }
 
     /// Applies all of a record's changes, or none of them.
-    fn make(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
+    fn apply_record(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
         if records::is_late(&self.image, &record) {
             return Ok(());
         }
         records::check(&self.image, &record, self.head.lock_services)?;
-        let notes = records::make(&mut self.image, record, self.head.lock_services);
+        let notes = records::apply_changes(&mut self.image, record, self.head.lock_services);
         if let Some(mount) = self.head.mounts.get_mut(&id) {
             mount.open.extend(notes.opened.iter().copied());
             mount.last_extent = mount.last_extent.max(notes.last_extent);
@@ -406,14 +406,14 @@ impl Store {
     /// Like [`Store::make`], but also rejects a change to a file that another mount has removed (Y13).
     fn apply_replayed_record(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
         replays::check(&self.image, &record)?;
-        self.make(id, record)
+        self.apply_record(id, record)
     }
 
     fn claim(&mut self, id: MountId, locks: &[(Ino, Token)]) -> Result<Done, Denial> {
         if !self.head.mounts.contains_key(&id) {
             return Err(Denial::Fenced);
         }
-        records::register(&mut self.image, locks, self.head.lock_services);
+        records::register_locks(&mut self.image, locks, self.head.lock_services);
         Ok(Done::Claimed)
     }
 
@@ -429,7 +429,7 @@ impl Store {
 
     fn remove(&mut self, id: MountId) {
         if let Some(mount) = self.head.mounts.remove(&id) {
-            if let Some(removed) = &mut self.head.removed {
+            if let Some(removed) = &mut self.head.removed_mounts {
                 removed.add(id, mount.last_record);
             }
             self.free_unused(mount.open);

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use super::image::{Image, Known, Object, Run};
+use super::image::{Image, Object, Run, StoredInode};
 use super::keys::{Key, Part};
 use crate::model::change::{Change, Denial, Record, Token};
 use crate::model::inode::Ino;
@@ -106,24 +106,25 @@ pub(super) fn is_late(image: &Image, record: &Record) -> bool {
 
 /// Checks that no mount has used newer locks on these inodes (Y2).
 fn check_locks(image: &Image, locks: &[(Ino, Token)], lock_service: u32) -> Result<(), Denial> {
-    let is_stale =
-        |(ino, token): &&(Ino, Token)| image.known(*ino).is_some_and(|known| known.lock > (lock_service, *token));
+    let is_stale = |(ino, token): &&(Ino, Token)| {
+        image.stored_inode(*ino).is_some_and(|known| known.lock > (lock_service, *token))
+    };
     locks.iter().find(is_stale).map_or(Ok(()), |(ino, _)| Err(Denial::StaleLock(*ino)))
 }
 
 /// Remembers that these locks were used.
-pub(super) fn register(image: &mut Image, locks: &[(Ino, Token)], lock_service: u32) {
+pub(super) fn register_locks(image: &mut Image, locks: &[(Ino, Token)], lock_service: u32) {
     for (ino, token) in locks {
         let lock = (lock_service, *token);
-        if let Some(known) = image.known(*ino).filter(|known| known.lock < lock) {
-            let known = Known { lock, ..known };
+        if let Some(known) = image.stored_inode(*ino).filter(|known| known.lock < lock) {
+            let known = StoredInode { lock, ..known };
             image.set(Key::new(*ino, Part::Inode), Some(Object::Inode(Box::new(known))));
         }
     }
 }
 
 /// Applies the changes in a validated record.
-pub(super) fn make(image: &mut Image, record: Record, lock_service: u32) -> Notes {
+pub(super) fn apply_changes(image: &mut Image, record: Record, lock_service: u32) -> Notes {
     let mut notes = Notes::default();
     for change in record.changes {
         match change {
@@ -131,8 +132,8 @@ pub(super) fn make(image: &mut Image, record: Record, lock_service: u32) -> Note
                 if inode.links == 0 {
                     notes.unnamed.push(ino);
                 }
-                let lock = image.known(ino).map(|known| known.lock).unwrap_or_default();
-                image.set(Key::new(ino, Part::Inode), Some(Object::Inode(Box::new(Known { inode, lock }))));
+                let lock = image.stored_inode(ino).map(|known| known.lock).unwrap_or_default();
+                image.set(Key::new(ino, Part::Inode), Some(Object::Inode(Box::new(StoredInode { inode, lock }))));
             }
             Change::Entry(dir, name, entry) => {
                 image.set(Key::new(dir, Part::Entry(name)), entry.map(Object::Entry));
@@ -155,6 +156,6 @@ pub(super) fn make(image: &mut Image, record: Record, lock_service: u32) -> Note
             Change::Close(ino) => notes.closed.push(ino),
         }
     }
-    register(image, &record.locks, lock_service);
+    register_locks(image, &record.locks, lock_service);
     notes
 }

@@ -16,9 +16,9 @@ const REMOVED_MAX: usize = 10_000;
 /// The most recently removed mounts, in removal order, each with the number of its last executed record. All of them
 /// used the current lock service, because tokens from different services cannot be compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Removed(Vector<(MountId, u64)>);
+pub(crate) struct RemovedMounts(Vector<(MountId, u64)>);
 
-impl Removed {
+impl RemovedMounts {
     pub(super) fn add(&mut self, mount: MountId, last_record: u64) {
         self.0.push_back((mount, last_record));
         if self.0.len() > REMOVED_MAX {

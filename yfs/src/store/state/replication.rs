@@ -17,16 +17,16 @@ pub(super) enum SnapshotInProgress {
 
 impl StateMachine for Store {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
-        self.progress.applied = op;
-        if op <= self.progress.included {
+        self.progress.applied_op = op;
+        if op <= self.progress.included_op {
             return Vec::new();
         }
         let Ok(decoded) = postcard::from_bytes::<Command>(command) else {
             // No checkpoint may include this op, because a later version has to execute it.
-            self.progress.unknown.get_or_insert(op);
+            self.progress.first_unknown_op.get_or_insert(op);
             return Vec::new();
         };
-        self.progress.included = op;
+        self.progress.included_op = op;
         let result = self.execute(decoded);
         let answer = postcard::to_vec(&result).expect("an answer can be encoded");
         let mut hash = RunningHash(self.head.hash);
@@ -37,7 +37,7 @@ impl StateMachine for Store {
     }
 
     fn unknown_op(&self) -> Option<u64> {
-        self.progress.unknown
+        self.progress.first_unknown_op
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -81,7 +81,7 @@ impl StateMachine for Store {
     }
 
     fn external_op(&self) -> Option<u64> {
-        self.head.upgraded.is_some().then_some(self.progress.included)
+        self.head.upgraded.is_some().then_some(self.progress.included_op)
     }
 
     fn hash(&self) -> u64 {
@@ -91,7 +91,7 @@ impl StateMachine for Store {
 
 impl Application for Store {
     fn serving(&mut self) {
-        self.inherited_op = self.progress.included;
+        self.inherited_op = self.progress.included_op;
     }
 
     fn stopped_serving(&mut self) {}
@@ -111,7 +111,7 @@ impl Application for Store {
 
     fn needed_revision(&self) -> u32 {
         match self.head.upgraded {
-            Some(_) if self.head.removed.is_some() => REPLAY_REVISION,
+            Some(_) if self.head.removed_mounts.is_some() => REPLAY_REVISION,
             Some(_) if self.head.has_patches => PATCH_REVISION,
             Some(_) => DATABASE_REVISION,
             None => 0,

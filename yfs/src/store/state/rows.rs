@@ -48,7 +48,7 @@ pub(crate) struct Rows {
 }
 
 impl Rows {
-    pub(crate) fn on(base: Arc<dyn Base>) -> Self {
+    pub(crate) fn with_base(base: Arc<dyn Base>) -> Self {
         Rows { base: Some(base), ..Rows::default() }
     }
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rustix::fs::FileType;
 
-use super::checkpoints::Saved;
-use super::image::{Image, Known, LockAge, Object};
+use super::checkpoints::HeadRow;
+use super::image::{Image, LockAge, Object, StoredInode};
 use super::keys::{self, Key, Part};
 use super::machine::Head;
 use super::rows::Row;
@@ -39,8 +39,8 @@ struct Counts {
     names: u32,
     parent: Option<Ino>,
     entries: u64,
-    directories: u32,
-    last_place: u64,
+    subdirectories: u32,
+    last_position: u64,
 }
 
 impl Salvage {
@@ -53,7 +53,7 @@ impl Salvage {
             return;
         };
         if key == keys::HEAD {
-            self.head = Saved::decode(&value).map(|saved| saved.head()).unwrap_or_default();
+            self.head = HeadRow::decode(&value).map(|saved| saved.head()).unwrap_or_default();
             return;
         }
         if let Some(key) = Key::from_bytes(&key)
@@ -112,7 +112,7 @@ impl Salvage {
         }
 
         self.correct_counts();
-        let lines = losses.into_iter().map(|(ino, loss)| format!("{}: {loss}", paths.of(ino))).collect();
+        let lines = losses.into_iter().map(|(ino, loss)| format!("{}: {loss}", paths.path_of(ino))).collect();
         (self.head, self.image, lines)
     }
 
@@ -188,7 +188,7 @@ impl Salvage {
     /// Creates a directory that only root can use.
     fn create_directory(&mut self, ino: Ino) {
         let inode = Inode::empty_directory(0o700, Time::now());
-        let known = Object::Inode(Box::new(Known { inode, lock: LockAge::default() }));
+        let known = Object::Inode(Box::new(StoredInode { inode, lock: LockAge::default() }));
         self.image.set(Key::new(ino, Part::Inode), Some(known));
         self.found.insert(ino);
     }
@@ -199,14 +199,14 @@ impl Salvage {
         let is_orphan = |ino: &&Ino| **ino != Ino::ROOT && counts.get(ino).is_none_or(|counts| counts.names == 0);
         let entry = |(place, ino): (u64, &Ino)| {
             let kind = self.image.inode(*ino)?.kind().as_raw_mode();
-            Some((dir, ino.to_string().into(), Entry { ino: *ino, kind, place }))
+            Some((dir, ino.to_string().into(), Entry { ino: *ino, kind, position: place }))
         };
         let mut entries: Vec<_> = (1..).zip(self.found.iter().filter(is_orphan)).filter_map(entry).collect();
         if !entries.is_empty() {
             self.head.next_ino += 1;
             self.create_directory(dir);
-            let place = counts.get(&Ino::ROOT).map_or(0, |counts| counts.last_place) + 1;
-            let entry = Entry { ino: dir, kind: FileType::Directory.as_raw_mode(), place };
+            let place = counts.get(&Ino::ROOT).map_or(0, |counts| counts.last_position) + 1;
+            let entry = Entry { ino: dir, kind: FileType::Directory.as_raw_mode(), position: place };
             entries.push((Ino::ROOT, format!("lost+found-{dir}").into(), entry));
         }
         entries
@@ -220,8 +220,8 @@ impl Salvage {
             named.parent = Some(*dir);
             let dir = all.entry(*dir).or_default();
             dir.entries += 1;
-            dir.directories += u32::from(entry.kind == FileType::Directory.as_raw_mode());
-            dir.last_place = dir.last_place.max(entry.place);
+            dir.subdirectories += u32::from(entry.kind == FileType::Directory.as_raw_mode());
+            dir.last_position = dir.last_position.max(entry.position);
         }
         all
     }
@@ -229,16 +229,16 @@ impl Salvage {
     fn correct_counts(&mut self) {
         let mut counts = self.counts();
         for ino in self.found.iter().copied() {
-            let (Some(before), counts) = (self.image.known(ino), counts.remove(&ino).unwrap_or_default()) else {
+            let (Some(before), counts) = (self.image.stored_inode(ino), counts.remove(&ino).unwrap_or_default()) else {
                 continue;
             };
             let mut known = before.clone();
             known.inode.links = counts.names;
-            if let Extra::Directory { parent, entries, next_place } = &mut known.inode.extra {
+            if let Extra::Directory { parent, entries, next_position: next_place } = &mut known.inode.extra {
                 *parent = counts.parent.unwrap_or(Ino::ROOT);
                 *entries = counts.entries;
-                *next_place = (*next_place).max(counts.last_place + 1);
-                known.inode.links = 2 + counts.directories;
+                *next_place = (*next_place).max(counts.last_position + 1);
+                known.inode.links = 2 + counts.subdirectories;
             }
             if known != before {
                 self.image.set(Key::new(ino, Part::Inode), Some(Object::Inode(Box::new(known))));

@@ -21,12 +21,12 @@ pub(super) struct Snapshot {
     head: Option<Head>,
     image: Image,
     /// Key at which the next part begins.
-    next: Bytes,
+    next_key: Bytes,
 }
 
 impl Snapshot {
     pub(super) fn new(head: Head, image: Image) -> Self {
-        Snapshot { head: Some(head), image, next: keys::OBJECTS }
+        Snapshot { head: Some(head), image, next_key: keys::OBJECTS }
     }
 
     pub(super) fn next_part(&mut self, budget_bytes: usize) -> SnapshotPart {
@@ -35,11 +35,11 @@ impl Snapshot {
             bytes.extend_from_slice(MAGIC);
             append(&mut bytes, &head);
         }
-        let mut rest = self.image.range(self.next.clone(), keys::EXTENTS);
+        let mut rest = self.image.range(self.next_key.clone(), keys::EXTENTS);
         while bytes.len() < budget_bytes {
             let Some(object) = rest.next() else { return SnapshotPart { bytes, is_last: true } };
             append(&mut bytes, &object);
-            self.next = keys::after(&object.0.to_bytes());
+            self.next_key = keys::after(&object.0.to_bytes());
         }
         SnapshotPart { bytes, is_last: false }
     }

@@ -69,7 +69,9 @@ fn wastes_space(image: &Image, block: &Block) -> bool {
     match block {
         Block::Here(bytes) => bytes.len() >= MOVED_MIN_BYTES,
         Block::Patched(_) => true,
-        Block::In(extent, _) => image.extent_use(*extent).is_some_and(|usage| 3 * usage.used < 2 * usage.blocks),
+        Block::In(extent, _) => {
+            image.extent_use(*extent).is_some_and(|usage| 3 * usage.used_blocks < 2 * usage.total_blocks)
+        }
     }
 }
 

@@ -21,11 +21,11 @@ const UNCONFIRMED: &str = "is treated as lost, because your code found it invali
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum WorkState {
     #[default]
-    Runs,
+    Running,
     /// The application has seen the acquisition invalid, and has not confirmed it since.
     MayHaveStopped,
     /// The work has succeeded, and the acquisition was valid after that.
-    IsDone,
+    Done,
 }
 
 impl Held {
@@ -46,7 +46,7 @@ impl Held {
 
     /// A confirmation requested by the application. Waits while the acquisition is suspended.
     pub fn confirm(&self) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.confirm_as(Some(WorkState::Runs))
+        self.confirm_as(Some(WorkState::Running))
     }
 
     /// The library's own confirmation before a fenced transaction, a transfer or publishing a value. Unlike
@@ -59,14 +59,14 @@ impl Held {
     /// anything caused by a later outage.
     pub fn confirm_end(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let is_transferred = self.invalid_cause() == Some(Loss::Transferred);
-        let confirmed = self.confirm_as(Some(WorkState::IsDone));
+        let confirmed = self.confirm_as(Some(WorkState::Done));
         async move { if is_transferred { Ok(()) } else { confirmed.await } }
     }
 
     /// Waits while the acquisition is suspended, and then sets the state of its work to `next`, if given.
     fn confirm_as(&self, next: Option<WorkState>) -> impl Future<Output = Result<(), Error>> + use<> {
         // Only the application's own confirmation can declare that work which may have stopped is running again.
-        let is_by_application = next == Some(WorkState::Runs);
+        let is_by_application = next == Some(WorkState::Running);
         let refusal = if !is_by_application && self.needs_confirmation_by_application() {
             Some(self.unconfirmed_error())
         } else {
@@ -112,13 +112,13 @@ impl Held {
     /// `cause` is the result of [`Held::invalid_cause_in`].
     pub(super) fn check_end_in(&self, state: &State, cause: Option<Loss>) -> Result<(), Error> {
         match (cause.and_then(|_| self.loss_in(state)), state.work) {
-            (Some(Loss::Transferred), _) | (None | Some(Loss::LeaseEnded | Loss::SessionLost), WorkState::IsDone) => {
+            (Some(Loss::Transferred), _) | (None | Some(Loss::LeaseEnded | Loss::SessionLost), WorkState::Done) => {
                 Ok(())
             }
             (Some(loss), _) => Err(self.error(loss)),
             (None, WorkState::MayHaveStopped) => Err(self.unconfirmed_error()),
-            (None, WorkState::Runs) if cause.is_some() => Err(self.error_with(RELEASED)),
-            (None, WorkState::Runs) => Ok(()),
+            (None, WorkState::Running) if cause.is_some() => Err(self.error_with(RELEASED)),
+            (None, WorkState::Running) => Ok(()),
         }
     }
 
@@ -135,7 +135,7 @@ impl Held {
     pub(super) fn report_validity(&self, is_valid: bool) -> bool {
         if self.has_grace && !is_valid {
             self.while_held(|state| {
-                if state.work == WorkState::Runs {
+                if state.work == WorkState::Running {
                     state.work = WorkState::MayHaveStopped;
                 }
             });

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use lock_client::library::{LockId, Receipt, RunningSection};
 use lock_client::{Hold, LockGuard, LockName, Mode, Period, Releasing, lease_margin};
 
-use super::guard::{check_transfer, failed, publish, succeeded, transfer};
+use super::guard::{check_transfer, publish, report_failure, report_success, transfer};
 use super::observation::Record;
 use super::sections::Sections;
 use super::timer::Timer;
@@ -46,7 +46,7 @@ struct State {
     is_section: bool,
     work: WorkState,
     /// Keeps a critical section's lock after its lease has expired (C11).
-    running: Option<RunningSection>,
+    running_section: Option<RunningSection>,
     /// Present until the token is first read, if the acquisition needs a token of its own (C3).
     receipt: Option<Receipt>,
     /// The token was first read after a later acquisition had reused the grant.
@@ -87,7 +87,7 @@ impl Held {
             sections,
             is_section: false,
             work: WorkState::default(),
-            running: None,
+            running_section: None,
             receipt,
             is_read_late: false,
             releasing: Releasing::default(),
@@ -117,7 +117,7 @@ impl Held {
         self.while_held(|state| state.record = Some(Box::new(record)));
     }
 
-    pub(super) fn claimed(mut self, is_claimed: bool) -> Self {
+    pub(super) fn with_claimed(mut self, is_claimed: bool) -> Self {
         self.is_claimed = is_claimed;
         self
     }
@@ -129,7 +129,7 @@ impl Held {
     }
 
     /// Invalidates the lock after `max_hold`, and releases it one safety margin later (B3).
-    pub(super) fn limit(&mut self, max_hold: Duration, lease: Duration, timer: Arc<Timer>) {
+    pub(super) fn set_max_hold(&mut self, max_hold: Duration, lease: Duration, timer: Arc<Timer>) {
         let (Some(state), Some(deadline)) = (self.state.get(), Instant::now().checked_add(max_hold)) else { return };
         let Some(end) = deadline.checked_add(lease_margin(lease)) else { return };
         self.deadline = Some(deadline);
@@ -251,7 +251,7 @@ impl Held {
 
     /// `None` unless a critical section runs under this lock.
     pub(crate) fn lock_id(&self) -> Option<LockId> {
-        self.while_held(|state| state.running.as_ref().map(RunningSection::lock_id))?
+        self.while_held(|state| state.running_section.as_ref().map(RunningSection::lock_id))?
     }
 
     /// Turns the acquisition back into a manual guard.
@@ -298,7 +298,7 @@ impl Held {
             return Err(self.suspended_error());
         }
         if let Ok(guard) = &state.guard {
-            check_transfer(guard, within).map_err(|error| error.about(&self.name))?;
+            check_transfer(guard, within).map_err(|error| error.with_name_prefix(&self.name))?;
         }
 
         let Some(Hold::Lock(guard)) = state.take_guard(Loss::Transferred) else { unreachable!("it is a valid lock") };
@@ -338,7 +338,7 @@ impl Held {
     /// See [`lock_client::Run::succeeded`]. Calls [`Held::confirm_end`] first.
     pub fn succeeded(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let (before, after) = self.has_grace.then(|| (self.confirm_end(), self.wait_until_valid())).unzip();
-        let reported = self.call(|guard| async move { succeeded(&guard).await }.boxed());
+        let reported = self.call(|guard| async move { report_success(&guard).await }.boxed());
         async move {
             OptionFuture::from(before).await.transpose()?;
             reported.await?;
@@ -351,7 +351,7 @@ impl Held {
     /// Reports that the job has failed. This returns no error, because the caller already has the job's error to
     /// return. If the report does not arrive, the run counts as lost.
     pub fn failed(&self) -> impl Future<Output = ()> + use<> {
-        self.call(|guard| async move { failed(&guard).await }.boxed()).map(drop)
+        self.call(|guard| async move { report_failure(&guard).await }.boxed()).map(drop)
     }
 
     /// Resolves when the lock is lost or released.
@@ -410,11 +410,11 @@ impl State {
     /// Returns `None` for a permit, which stays held regardless.
     fn keep_for_section(&mut self) -> Option<&RunningSection> {
         let guard = self.guard.as_ref().ok()?.lock()?;
-        Some(self.running.get_or_insert_with(|| RunningSection::begin(guard)))
+        Some(self.running_section.get_or_insert_with(|| RunningSection::begin(guard)))
     }
 
     fn end_section(&mut self) {
-        self.running = None;
+        self.running_section = None;
         if std::mem::take(&mut self.is_section) {
             self.sections.end();
         }
@@ -465,7 +465,7 @@ impl State {
         if let Some((expiry, _)) = &self.expiry {
             expiry.abort();
         }
-        self.running = None;
+        self.running_section = None;
         Arc::into_inner(guard)
     }
 }

@@ -25,12 +25,12 @@ fn numbered(number: u64) -> LockName {
 
 impl User {
     fn serve(&mut self) {
-        self.script.settle();
+        self.script.run_until_idle();
         while let Some(effect) = self.script.effects.pop() {
             let event = match effect {
                 ClientEffect::Flush(call) => {
                     call.end(&self.script.client, self.script.now);
-                    self.script.settle();
+                    self.script.run_until_idle();
                     continue;
                 }
                 ClientEffect::Clerk(ClerkEffect::Submit { batch, submission }) => {

@@ -67,7 +67,7 @@ fn c14_when_the_grace_period_expires_the_loss_is_signalled_and_the_lock_is_relea
         script.suspend_for(59_000);
         let mut lost = Box::pin(guard.lost());
         assert!(lost.as_mut().now_or_never().is_none());
-        script.settle();
+        script.run_until_idle();
         script.run(1_100);
         assert!(lost.now_or_never().is_some());
         script.resume(Vec::new());
@@ -87,7 +87,7 @@ fn c14_a_section_keeps_its_lock_after_its_grace_period_expires() {
         script.resume(Vec::new());
         assert!(section.is_lost() && script.keeps_lock());
         drop(section);
-        script.settle();
+        script.run_until_idle();
         assert!(script.is_flushing());
     });
 }
@@ -157,7 +157,7 @@ fn c14_close_invalidates_a_resumed_guard_and_waits_out_its_guaranteed_validity()
         assert!(!script.guard('a').valid_for().is_zero());
         let mut close = script.client.close();
         assert!((&mut close).now_or_never().is_none());
-        script.settle();
+        script.run_until_idle();
         assert_eq!(script.confirmed('a'), Some(Err(Loss::Closed)));
         assert!(script.keeps_lock());
         script.drop_guards('a');

@@ -27,7 +27,7 @@ fn c1_a_grant_whose_waiter_left_while_the_lease_was_expired_is_released() {
         script.acquire(Exclusive, 'a');
         let batch = script.submitted()[0].0;
         script.now.real_ns += 9_000 * MS;
-        script.settle();
+        script.run_until_idle();
         script.answer(batch, granted(5));
         script.waiting.clear();
         script.renew_newest(Vec::new());
@@ -45,7 +45,7 @@ fn c1_a_grant_that_arrives_while_its_waiter_leaves_is_released() {
         let answer = Ok(vec![granted(5)]);
         script.client.on_event(script.now, ClerkEvent::Submitted { session: SESSION, batch, answer });
         script.waiting.clear();
-        script.settle();
+        script.run_until_idle();
         assert_eq!(script.submitted()[0].1[0].1, "release 5");
     });
 }

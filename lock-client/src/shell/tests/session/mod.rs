@@ -123,12 +123,12 @@ impl Script {
             guards: BTreeMap::new(),
             errors: BTreeMap::new(),
         };
-        script.settle();
+        script.run_until_idle();
         script
     }
 
     /// Runs the users and the clerk as far as they can go.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         self.client.set_clocks(self.now);
         loop {
             let mut answered = Vec::new();
@@ -173,7 +173,7 @@ impl Script {
 
     fn event(&mut self, event: ClerkEvent) {
         self.client.on_event(self.now, event);
-        self.settle();
+        self.run_until_idle();
     }
 
     fn notices(&mut self, notices: Vec<Notice>) {
@@ -194,12 +194,12 @@ impl Script {
             let step_ns = next_ns.saturating_sub(self.now.boot_ns).max(MS);
             self.now.boot_ns += step_ns;
             self.now.real_ns += step_ns;
-            self.settle();
+            self.run_until_idle();
         }
         let rest_ns = end_ns.saturating_sub(self.now.boot_ns);
         self.now.boot_ns += rest_ns;
         self.now.real_ns += rest_ns;
-        self.settle();
+        self.run_until_idle();
     }
 
     /// Like [`Script::run`], with a server that answers status calls and so is not silent.
@@ -313,7 +313,7 @@ impl Script {
     fn acquire(&mut self, mode: Mode, user: char) {
         let acquire = self.client.acquire(&name(), mode);
         self.waiting.insert(user, async move { Ok(vec![acquire.await?]) }.boxed());
-        self.settle();
+        self.run_until_idle();
     }
 
     /// One user holds the lock exclusively, with this fencing token.
@@ -337,7 +337,7 @@ impl Script {
 
     fn drop_guards(&mut self, user: char) {
         self.guards.remove(&user);
-        self.settle();
+        self.run_until_idle();
     }
 
     /// The submissions since the last call: each batch, with the number and text of each request.
@@ -395,7 +395,7 @@ impl Script {
         let call = self.effects.extract_if(.., |effect| matches!(effect, ClientEffect::Flush(_))).next();
         let Some(ClientEffect::Flush(call)) = call else { panic!("the hook was not called") };
         call.end(&self.client, self.now);
-        self.settle();
+        self.run_until_idle();
     }
 
     fn any(&self, which: impl Fn(&ClientEffect) -> bool) -> bool {
@@ -446,11 +446,11 @@ fn l9_a_wall_clock_jump_invalidates_guards_only_if_it_uses_up_the_lease() {
     script(|mut script| {
         script.hold_lock(5);
         script.now.real_ns += 2_000 * MS;
-        script.settle();
+        script.run_until_idle();
         assert_eq!(script.guards[&'a'][0].valid_for().as_millis(), 7_000);
         script.now.real_ns += 7_000 * MS;
         assert!(!script.is_valid('a'));
-        script.settle();
+        script.run_until_idle();
         assert!(script.was_notified(SessionEvent::Suspended));
         script.stamps();
         script.run(2_000);
@@ -481,7 +481,7 @@ fn l10_a_cached_lock_that_was_in_use_when_the_lease_ran_out_is_given_back() {
         script.drop_guards('a');
         script.acquire(Exclusive, 'b');
         script.advance(9_000);
-        script.settle();
+        script.run_until_idle();
         script.drop_guards('b');
         script.disconnect();
         script.connect();
@@ -509,7 +509,7 @@ fn l10_a_suspended_session_serves_no_user_and_flushes_nothing() {
         script.hold_lock(5);
         script.drop_guards('a');
         script.advance(9_000);
-        script.settle();
+        script.run_until_idle();
         script.acquire(Exclusive, 'b');
         script.notices(revoke(5));
         assert!(!script.has_guard('b') && !script.is_flushing());
@@ -719,13 +719,13 @@ fn a_close_flushes_first_and_follows_the_hint_of_a_server_that_is_not_the_primar
         script.acquire(Exclusive, 'b');
         let mut close = script.client.close();
         assert!((&mut close).now_or_never().is_none());
-        script.settle();
+        script.run_until_idle();
         assert!(!script.is_valid('a'));
         assert_eq!(script.errors[&'b'], AcquireError::Closed);
         let closes = |effect: &_| matches!(effect, ClerkEffect::Close(_, None));
         script.flush();
         assert!((&mut close).now_or_never().is_none());
-        script.settle();
+        script.run_until_idle();
         assert!(script.any_clerk(closes));
         script.effects.clear();
         script.event(ClerkEvent::Closed(SESSION, Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
@@ -743,7 +743,7 @@ fn a_close_is_retried_on_a_busy_server_and_ends_the_session_locally_if_rejected(
     script(|mut script| {
         let mut close = script.client.close();
         assert!((&mut close).now_or_never().is_none());
-        script.settle();
+        script.run_until_idle();
         script.effects.clear();
         script.event(ClerkEvent::Closed(SESSION, Err(Refusal::Busy("full".into()))));
         let closes = |effect: &_| matches!(effect, ClerkEffect::Close(_, None));
@@ -792,7 +792,7 @@ impl Script {
         let other = LockName::new("other").expect("a name");
         let both = LockSet::new([(name(), Exclusive), (other, Shared)]).expect("two locks");
         self.waiting.insert('b', self.client.acquire_all(&both));
-        self.settle();
+        self.run_until_idle();
     }
 }
 
@@ -821,7 +821,7 @@ fn an_abandoned_lock_set_is_not_requested() {
         script.hold_lock(3);
         script.acquire_both();
         script.waiting.clear();
-        script.settle();
+        script.run_until_idle();
         script.drop_guards('a');
         assert!(script.submitted().is_empty());
     });
@@ -834,7 +834,7 @@ fn a_lock_set_fails_at_once_if_the_server_rejects_one_of_its_later_locks() {
         let other = LockName::new("other").expect("a name");
         let acquire = script.client.acquire(&other, Exclusive);
         script.waiting.insert('c', async move { Ok(vec![acquire.await?]) }.boxed());
-        script.settle();
+        script.run_until_idle();
         script.acquire_both();
         let (batch, _) = script.submitted().remove(0);
         script.answer(batch, Outcome::LimitReached { limit: "waiters".to_owned() });

@@ -42,7 +42,7 @@ impl Script {
 
     fn poll(&mut self, ending: &mut BoxFuture<'static, Result<(), CloseError>>) {
         assert!(ending.now_or_never().is_none());
-        self.settle();
+        self.run_until_idle();
     }
 }
 
@@ -162,7 +162,7 @@ impl Script {
     pub(super) fn permit(&mut self) -> HeldPermit {
         let mut acquire = self.client.acquire_permit(&name(), PermitSize::new(1, 1).expect("a size"), true);
         assert!((&mut acquire).now_or_never().is_none());
-        self.settle();
+        self.run_until_idle();
         let is_submit = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::Submit { .. }));
         let submit = self.effects.extract_if(.., is_submit).next();
         let Some(ClientEffect::Clerk(ClerkEffect::Submit { batch, .. })) = submit else { panic!("no request") };

@@ -17,7 +17,7 @@ impl Script {
                 self.client.add_companion((session.expect("a lease that the protocol allows"), id.into()), LIMITS),
             );
         }
-        self.settle();
+        self.run_until_idle();
         self.attach();
         all
     }
@@ -129,7 +129,7 @@ fn the_keep_alives_of_sessions_that_began_at_different_times_share_few_messages(
         for id in 100..300 {
             let session = Session::opened(Opened { session: SessionId(id), lease_ms: 10_000 }, script.now);
             companions.push(script.client.add_companion((session.expect("an allowed lease"), id.into()), LIMITS));
-            script.settle();
+            script.run_until_idle();
             script.attach();
             script.renew_all(granted_lease);
             script.run(10);
@@ -152,7 +152,7 @@ fn sessions_take_turns_when_the_connection_has_no_room_for_their_requests() {
         for acquire in &mut acquires {
             assert!(acquire.now_or_never().is_none());
         }
-        script.settle();
+        script.run_until_idle();
         let mut served = Vec::new();
         while served.len() < companions.len() {
             let is_submit = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::Submit { .. }));
@@ -182,7 +182,7 @@ fn a_release_gets_the_next_turn_while_other_sessions_wait_for_room_for_their_acq
         for acquire in &mut acquires {
             assert!(acquire.now_or_never().is_none());
         }
-        script.settle();
+        script.run_until_idle();
         script.notices(revoke(5));
         script.drop_guards('a');
         script.flush();

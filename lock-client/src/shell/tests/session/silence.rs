@@ -69,7 +69,7 @@ fn a_silent_connection_that_recovers_without_sessions_serves_the_waiting_opens()
     connected(|mut script| {
         script.fall_silent();
         script.client.abandon(script.now);
-        script.settle();
+        script.run_until_idle();
         script.recover();
         assert_eq!(script.attach(), []);
         assert!(script.is_served());
@@ -148,7 +148,7 @@ fn l32_the_status_call_gets_its_full_timeout_after_a_client_pause() {
     connected(|mut script| {
         script.acquire(Exclusive, 'a');
         script.advance(5_000);
-        script.settle();
+        script.run_until_idle();
         script.run(999);
         assert!(!script.is_disconnected());
         script.run(2);

@@ -13,7 +13,7 @@ use lock_protocol::{FencingToken, LockName, Resource};
 
 use super::blockers::Hold;
 use super::{Importance, Recorder};
-use crate::core::history::{Moment, Use};
+use crate::core::history::{HistoryEntry, Moment};
 use crate::core::machine::Machine;
 use crate::core::machine::lock::{FullLock, Grant};
 use crate::core::machine::queue::Waiter;
@@ -74,13 +74,13 @@ impl Recorder {
 
         let record = sessions.ongoing_record(resource, Kind::Hold, hold.session, hold.token.0);
         let record = Record { outcome: fault.unwrap_or(usual), ..record };
-        self.uses.push(Use { is_minor, ..sessions.new_use(record, hold.start) });
-        self.uses.last_mut().map(|last| &mut last.record)
+        self.entries.push(HistoryEntry { is_minor, ..sessions.new_history_entry(record, hold.start) });
+        self.entries.last_mut().map(|last| &mut last.record)
     }
 
-    fn end_wait(&mut self, sessions: &Sessions, mut wait: Use, usual: Ended) {
+    fn end_wait(&mut self, sessions: &Sessions, mut wait: HistoryEntry, usual: Ended) {
         wait.record.outcome = sessions.abnormal_end(wait.record.session).unwrap_or(usual);
-        self.uses.push(wait);
+        self.entries.push(wait);
     }
 
     /// An ongoing wait for a lock.
@@ -91,13 +91,13 @@ impl Recorder {
         lock: &FullLock,
         (place, waiter): (u64, &Waiter),
         now: Moment,
-    ) -> Use {
+    ) -> HistoryEntry {
         let resource = Resource::Lock(name.clone());
         let start = Moment { op: place, service_us: waiter.since_us };
         let blockers =
             self.blockers.main_blockers(sessions, &resource, lock.holders.values().map(Hold::from), start, now);
         let record = sessions.ongoing_record(resource, Kind::Wait, waiter.session, place);
-        sessions.new_use(Record { mode: Some(waiter.mode), blockers, ..record }, start)
+        sessions.new_history_entry(Record { mode: Some(waiter.mode), blockers, ..record }, start)
     }
 }
 
@@ -198,18 +198,18 @@ impl Machine {
     pub(super) fn permit_hold(&self, token: FencingToken, permit: &Permit) -> Hold {
         let forced =
             self.effects.history.forced.get(&(token, permit.session, Resource::Semaphore(permit.name.clone())));
-        let start = Moment { op: forced.copied().unwrap_or(permit.changed), service_us: permit.since_us };
+        let start = Moment { op: forced.copied().unwrap_or(permit.last_changed_op), service_us: permit.since_us };
         Hold { session: permit.session, token, start }
     }
 
     /// An ongoing wait for a permit.
-    pub(super) fn permit_wait(&self, token: FencingToken, permit: &Permit, now: Moment) -> Use {
+    pub(super) fn permit_wait(&self, token: FencingToken, permit: &Permit, now: Moment) -> HistoryEntry {
         let resource = Resource::Semaphore(permit.name.clone());
         let start = Moment { op: token.0, service_us: permit.since_us };
         let holders = self.semaphores.by_name.get(&permit.name).into_iter().flat_map(|semaphore| &semaphore.holders);
         let holds = holders.filter_map(|token| Some(self.permit_hold(*token, self.semaphores.permits.get(token)?)));
         let blockers = self.effects.history.blockers.main_blockers(&self.sessions, &resource, holds, start, now);
         let record = self.sessions.ongoing_record(resource, Kind::Wait, permit.session, token.0);
-        self.sessions.new_use(Record { blockers, ..record }, start)
+        self.sessions.new_history_entry(Record { blockers, ..record }, start)
     }
 }

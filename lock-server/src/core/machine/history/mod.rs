@@ -17,12 +17,12 @@ use lock_protocol::{FencingToken, LEASE_MAX, LockName, Resource, SessionId};
 use super::Machine;
 use super::sessions::{Ending, Sessions};
 use super::time::tick_cap_us;
-use crate::core::history::{Dropped, Moment, Progress, Use};
+use crate::core::history::{DroppedRecords, HistoryEntry, Moment, Progress};
 use blockers::Blockers;
-use runs::Running;
+use runs::OngoingRun;
 
 /// Maximum number of uses buffered for [`Machine::take_uses`]. Minor ones may only fill half of the buffer.
-const USES_MAX: usize = 2048;
+const HISTORY_ENTRIES_MAX: usize = 2048;
 
 /// Determines how much of the buffer a record may fill. See [`USES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,21 +36,21 @@ enum Importance {
 pub(super) struct Recorder {
     is_on: bool,
     /// A use that began at or before this op is long. 0 while the recorder is off.
-    long_upto: u64,
-    uses: Vec<Use>,
-    dropped: Dropped,
+    long_cutoff_op: u64,
+    entries: Vec<HistoryEntry>,
+    dropped: DroppedRecords,
     /// Forcibly released grants that have not ended yet, each with the op that made it. The state forgets a forced
     /// release when the holder confirms it, which is before the grant ends.
     forced: BTreeMap<(FencingToken, SessionId, Resource), u64>,
     /// The runs in progress, each of which holds its lock.
-    runs: BTreeMap<LockName, Running>,
+    runs: BTreeMap<LockName, OngoingRun>,
     blockers: Blockers,
 }
 
 impl Recorder {
     /// Whether a use that began at this op is long.
     fn is_long(&self, op: u64) -> bool {
-        op <= self.long_upto
+        op <= self.long_cutoff_op
     }
 
     /// Records that an operator forcibly released a grant. `began` is the op that made the grant.
@@ -62,7 +62,8 @@ impl Recorder {
 
     /// Whether there is room for one more use. If not, it counts as dropped.
     fn admit(&mut self, resource: &Resource, importance: Importance) -> bool {
-        let has_room = self.uses.len() < if importance == Importance::Minor { USES_MAX / 2 } else { USES_MAX };
+        let has_room = self.entries.len()
+            < if importance == Importance::Minor { HISTORY_ENTRIES_MAX / 2 } else { HISTORY_ENTRIES_MAX };
         if !has_room {
             self.dropped.add(resource.name().as_str());
         }
@@ -73,9 +74,9 @@ impl Recorder {
 impl Machine {
     /// Collects uses starting with the next op. Those that began at or before `long_upto` count as long. Installing a
     /// snapshot stops the collection.
-    pub(crate) fn record_uses(&mut self, long_upto: u64) {
+    pub(crate) fn record_history(&mut self, long_upto: u64) {
         let recorder = &mut self.effects.history;
-        recorder.long_upto = long_upto;
+        recorder.long_cutoff_op = long_upto;
         if recorder.is_on {
             return;
         }
@@ -101,24 +102,24 @@ impl Machine {
                 && let Some(grant) = lock.holder(stored.mark.session)
                 && grant.token() == stored.mark.token
             {
-                recorder.runs.insert(name.clone(), Running::new(stored, grant.since_us));
+                recorder.runs.insert(name.clone(), OngoingRun::new(stored, grant.since_us));
             }
         }
     }
 
     /// Returns the uses that have ended since the last call, and those dropped for lack of room.
-    pub(crate) fn take_uses(&mut self) -> (Vec<Use>, Dropped) {
+    pub(crate) fn take_history_entries(&mut self) -> (Vec<HistoryEntry>, DroppedRecords) {
         let recorder = &mut self.effects.history;
         recorder.blockers.prune(|resource| match resource {
             Resource::Lock(name) => Some(self.table.get(name)?.queue()?.head()?.0),
             Resource::Semaphore(name) => Some(self.semaphores.by_name.get(name)?.waiters.first()?.0),
         });
-        (std::mem::take(&mut recorder.uses), std::mem::take(&mut recorder.dropped))
+        (std::mem::take(&mut recorder.entries), std::mem::take(&mut recorder.dropped))
     }
 
     /// The last op executed, and the service time after it.
     pub(crate) fn moment(&self) -> Moment {
-        Moment { op: self.applied, service_us: self.time.0 }
+        Moment { op: self.applied_op, service_us: self.time.0 }
     }
 
     /// The facts that a member needs to detect outages.
@@ -154,9 +155,9 @@ impl Sessions {
     }
 
     /// Creates a non-minor [`Use`] from a record, with its session's owner.
-    fn new_use(&self, record: Record, start: Moment) -> Use {
+    fn new_history_entry(&self, record: Record, start: Moment) -> HistoryEntry {
         let owner = self.get(record.session).map(|entry| entry.owner.clone()).unwrap_or_default();
-        Use { record, owner, start, is_minor: false }
+        HistoryEntry { record, owner, start, is_minor: false }
     }
 
     /// How a session's uses end, if it died without closing or an operator ended it.

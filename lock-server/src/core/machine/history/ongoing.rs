@@ -8,7 +8,7 @@ use lock_protocol::history::{HistoryQuery, Kind, RECORDS_MAX, Record};
 use lock_protocol::{LockName, Resource};
 
 use super::blockers::Hold;
-use crate::core::history::{Moment, Use};
+use crate::core::history::{HistoryEntry, Moment};
 use crate::core::machine::Machine;
 use crate::core::machine::lock::Lock;
 use crate::core::machine::semaphores::Semaphore;
@@ -24,18 +24,18 @@ struct Slice<'a> {
     /// The op after the last one, so that all current holders count as blockers.
     now: Moment,
     steps: usize,
-    uses: Vec<Use>,
+    entries: Vec<HistoryEntry>,
 }
 
 impl Machine {
     /// Returns the ongoing uses that match the query's names and whose kind and start `wants` accepts. Also returns
     /// `after` for the next slice, or `None` at the end.
-    pub(crate) fn ongoing_uses(
+    pub(crate) fn ongoing_history_entries(
         &self,
         query: &HistoryQuery,
         after: Option<Resource>,
         wants: &dyn Fn(Kind, Moment) -> bool,
-    ) -> (Vec<Use>, Option<Resource>) {
+    ) -> (Vec<HistoryEntry>, Option<Resource>) {
         let first: Bound<LockName> = LockName::new(&query.prefix).map_or(Unbounded, Included);
         // All locks come before all semaphores, so no locks are left if the last slice ended at a semaphore.
         let (locks_from, semaphores_from) = match after {
@@ -43,14 +43,14 @@ impl Machine {
             Some(Resource::Lock(name)) => (Some(Excluded(name)), first),
             Some(Resource::Semaphore(name)) => (None, Excluded(name)),
         };
-        let now = Moment { op: self.applied + 1, ..self.moment() };
-        let mut slice = Slice { machine: self, wants, now, steps: 0, uses: Vec::new() };
+        let now = Moment { op: self.applied_op + 1, ..self.moment() };
+        let mut slice = Slice { machine: self, wants, now, steps: 0, entries: Vec::new() };
 
         if let Some(start) = locks_from {
             for (name, lock) in self.table.from(start).take_while(|(name, _)| query.covers(name)) {
                 slice.read_lock(name, lock);
                 if slice.steps >= SLICE_STEPS {
-                    return (slice.uses, Some(Resource::Lock(name.clone())));
+                    return (slice.entries, Some(Resource::Lock(name.clone())));
                 }
             }
         }
@@ -59,10 +59,10 @@ impl Machine {
         for (name, semaphore) in semaphores.take_while(|(name, _)| query.covers(name)) {
             slice.read_semaphore(name, semaphore);
             if slice.steps >= SLICE_STEPS {
-                return (slice.uses, Some(Resource::Semaphore(name.clone())));
+                return (slice.entries, Some(Resource::Semaphore(name.clone())));
             }
         }
-        (slice.uses, None)
+        (slice.entries, None)
     }
 }
 
@@ -82,7 +82,7 @@ impl Slice<'_> {
                 let record = sessions.ongoing_record(Resource::Lock(name.clone()), Kind::Hold, session, token.0);
                 let mode = Some(grant.mode());
                 let value = lock.value(session).map(|value| value.value.clone());
-                self.uses.push(sessions.new_use(Record { mode, value, ..record }, start));
+                self.entries.push(sessions.new_history_entry(Record { mode, value, ..record }, start));
             }
         }
 
@@ -90,14 +90,14 @@ impl Slice<'_> {
             && self.wants(Kind::Run, run.start)
         {
             let value = lock.value(run.session).map(|published| published.value.clone());
-            self.uses.push(run.ongoing(sessions, name, value));
+            self.entries.push(run.ongoing(sessions, name, value));
         }
 
         // The other variant, `Simple`, has no waiters. A waiter's place is the op at which its wait began.
         let Lock::Full(lock) = lock else { return };
         for (place, waiter) in lock.queue.iter().take(PARTIES_MAX) {
             if self.wants(Kind::Wait, Moment { op: place, service_us: waiter.since_us }) {
-                self.uses.push(effects.history.lock_wait(sessions, name, lock, (place, waiter), self.now));
+                self.entries.push(effects.history.lock_wait(sessions, name, lock, (place, waiter), self.now));
             }
         }
     }
@@ -111,12 +111,12 @@ impl Slice<'_> {
             if self.wants(Kind::Hold, start) {
                 let record =
                     machine.sessions.ongoing_record(Resource::Semaphore(name.clone()), Kind::Hold, session, token.0);
-                self.uses.push(machine.sessions.new_use(record, start));
+                self.entries.push(machine.sessions.new_history_entry(record, start));
             }
         }
         for (token, permit) in semaphore.waiters.iter().take(PARTIES_MAX).filter_map(permit) {
             if self.wants(Kind::Wait, Moment { op: token.0, service_us: permit.since_us }) {
-                self.uses.push(machine.permit_wait(token, permit, self.now));
+                self.entries.push(machine.permit_wait(token, permit, self.now));
             }
         }
     }

@@ -4,14 +4,14 @@ use lock_protocol::history::{Ended, Kind, Record};
 use lock_protocol::{EndRun, FencingToken, LockName, LockValue, Mode, Resource, RunOutcome, SessionId};
 
 use super::{Importance, Recorder};
-use crate::core::history::{Moment, Use};
+use crate::core::history::{HistoryEntry, Moment};
 use crate::core::machine::Machine;
 use crate::core::machine::marks::StoredMark;
 use crate::core::machine::sessions::Sessions;
 
 /// A run in progress. The recorder keeps its own copy, because an operator can delete the mark.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Running {
+pub(super) struct OngoingRun {
     pub(super) session: SessionId,
     token: FencingToken,
     number: u64,
@@ -19,16 +19,16 @@ pub(super) struct Running {
     pub(super) start: Moment,
 }
 
-impl Running {
-    pub(super) fn new(stored: &StoredMark, service_us: u64) -> Running {
-        let StoredMark { ref mark, number, changed, ref run, .. } = *stored;
+impl OngoingRun {
+    pub(super) fn new(stored: &StoredMark, service_us: u64) -> OngoingRun {
+        let StoredMark { ref mark, number, last_changed_op: changed, ref run, .. } = *stored;
         let start = Moment { op: changed, service_us };
-        Running { session: mark.session, token: mark.token, number, reports_end: run.reports_end, start }
+        OngoingRun { session: mark.session, token: mark.token, number, reports_end: run.reports_end, start }
     }
 
-    pub(super) fn ongoing(self, sessions: &Sessions, name: &LockName, value: Option<LockValue>) -> Use {
+    pub(super) fn ongoing(self, sessions: &Sessions, name: &LockName, value: Option<LockValue>) -> HistoryEntry {
         let record = sessions.ongoing_record(Resource::Lock(name.clone()), Kind::Run, self.session, self.start.op);
-        sessions.new_use(Record { mode: Some(Mode::Exclusive), value, ..record }, self.start)
+        sessions.new_history_entry(Record { mode: Some(Mode::Exclusive), value, ..record }, self.start)
     }
 }
 
@@ -51,7 +51,7 @@ impl Recorder {
             None | Some(RunOutcome::Running | RunOutcome::Unknown) => (Ended::Started, None),
         };
         if self.admit(&run.record.resource, Importance::Major) {
-            self.uses.push(run);
+            self.entries.push(run);
         }
     }
 }
@@ -63,7 +63,7 @@ impl Machine {
         let name = &stored.mark.name;
         if recorder.is_on {
             recorder.end_run(&self.sessions, name, None, None);
-            recorder.runs.insert(name.clone(), Running::new(stored, self.time.0));
+            recorder.runs.insert(name.clone(), OngoingRun::new(stored, self.time.0));
         }
     }
 

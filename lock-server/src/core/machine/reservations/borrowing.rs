@@ -84,7 +84,7 @@ impl Sessions {
             return true;
         }
         let Some((_, owner, holder)) = self.key_of(reservation) else { return false };
-        let is_agent = self.reservations.agents.contains(&(owner, holder, session));
+        let is_agent = self.reservations.borrowers_and_takers.contains(&(owner, holder, session));
         is_agent && self.get(session).is_some_and(Session::is_borrower)
     }
 
@@ -99,7 +99,7 @@ impl Sessions {
         // Nothing clears `rival` when a take-over gives up, so it only counts while its session is waiting for the
         // lock.
         let Some(stored) = session.reservation() else { return false };
-        let Some(rival) = stored.rival else { return false };
+        let Some(rival) = stored.take_over_session else { return false };
         self.live(rival).is_some_and(|taker| taker.waiting.contains_key(stored.resource.name()))
     }
 }

@@ -122,7 +122,7 @@ impl Machine {
         // role to find it. A borrower keeps its role.
         if let Some(session) = take.session
             && let Some(taker) = self.sessions.get_mut(session)
-            && let Some(part) = &mut taker.part
+            && let Some(part) = &mut taker.participation
             && part.role != Role::Borrower
         {
             part.role = Role::AnsweredTaker(id);
@@ -214,9 +214,9 @@ impl Machine {
             return;
         }
         let Some(session) = self.sessions.get_mut(old) else { return };
-        session.changed = self.applied;
+        session.last_changed_op = self.applied_op;
         if let Some(stored) = session.reservation_mut() {
-            stored.rival = Some(taker);
+            stored.take_over_session = Some(taker);
         }
     }
 
@@ -262,11 +262,11 @@ impl Machine {
         // so that no waiter can slip in.
         if let Source::Reservation(old) = source {
             debug_assert!(self.may_take_over(old, take.take_over), "L42: a take-over breaks a promise of {old}");
-            self.statistics.forced += 1;
+            self.statistics.forced_grants += 1;
             if let Some(session) = self.sessions.get_mut(old) {
                 session.is_evicted = true;
             }
-            self.sessions.end(self.applied, old, Ending::Abandoned, self.time);
+            self.sessions.end(self.applied_op, old, Ending::Abandoned, self.time);
         }
 
         let id = self.open_reservation(take, name, owner);
@@ -299,8 +299,8 @@ impl Machine {
             "L43: '{name}' gets a second reservation"
         );
 
-        let op = self.applied;
-        let id = SessionId(self.applied);
+        let op = self.applied_op;
+        let id = SessionId(self.applied_op);
         let Take { holder, note, host, pid, .. } = take.clone();
         let client = format!("{RESERVED_BY}{holder}{}{note}", if note.is_empty() { "" } else { ": " });
         let open = Open { nonce: 0, lease_ms: 0, identity: ClientIdentity { client, host, pid } };
@@ -311,11 +311,11 @@ impl Machine {
             margin_us: 0,
             guaranteed_until_us: 0,
             longest_guarantee_us: 0,
-            rival: None,
+            take_over_session: None,
         };
         let part = Some(Box::new(Participation { holder, role: Role::Reservation(stored) }));
         let session = Session::new(op, self.time, open, self.sessions.owners.shared(owner));
-        self.sessions.insert(id, Session { is_parking: true, part, ..session });
+        self.sessions.insert(id, Session { is_parking: true, participation: part, ..session });
         self.sessions.index_participant(id);
         id
     }
@@ -338,17 +338,17 @@ impl Machine {
     /// the answer.
     fn extend(&mut self, id: SessionId, term: Term, wants_promise: bool) -> ReservationAnswer {
         debug_assert!(self.waits_after_restore().is_none(), "L44: a term begins during the wait");
-        self.sessions.lengthen(self.applied, id, term, self.time);
+        self.sessions.lengthen(self.applied_op, id, term, self.time);
 
         // A reservation whose lock is borrowed has no grant to guarantee, and one that is ending must not delay its own
         // end.
         let makes_guarantee = wants_promise && self.reserved_token(id).is_some() && !self.sessions.is_ending(id);
         let promise_ms =
-            if makes_guarantee { self.sessions.guarantee(self.applied, id, term, self.time) } else { None };
+            if makes_guarantee { self.sessions.guarantee(self.applied_op, id, term, self.time) } else { None };
 
         let Some(reservation) = self.reservation(id) else { return ReservationAnswer::Gone };
         // An id is the number of the op that made the reservation.
-        let is_new = id.0 == self.applied;
+        let is_new = id.0 == self.applied_op;
         ReservationAnswer::Reserved(Box::new(Reserved { reservation, is_new, promise_ms, replaced: None }))
     }
 
@@ -377,8 +377,8 @@ impl Machine {
 
         for taker in takers {
             let Some(session) = self.sessions.get_mut(taker) else { continue };
-            session.changed = self.applied;
-            if let Some(part) = &mut session.part {
+            session.last_changed_op = self.applied_op;
+            if let Some(part) = &mut session.participation {
                 part.role = Role::ObsoleteTaker;
             }
         }
@@ -405,8 +405,8 @@ impl Machine {
             return Err(Refusal::SessionGone);
         }
         let session = self.sessions.get_mut(id).ok_or(Refusal::SessionGone)?;
-        session.changed = self.applied;
-        let role = session.part.get_or_insert_with(|| Box::new(part)).role.clone();
+        session.last_changed_op = self.applied_op;
+        let role = session.participation.get_or_insert_with(|| Box::new(part)).role.clone();
         self.sessions.index_participant(id);
         Ok(role)
     }

@@ -33,7 +33,7 @@ impl Machine {
             name: name.clone(),
             permit: permit.map(|permit| permit.size),
             slot: permit.and_then(|permit| permit.state.slot()),
-            holder: session.part.as_ref()?.holder.clone(),
+            holder: session.participation.as_ref()?.holder.clone(),
             identity: session.owner.to_string(),
             note: stored.note.clone(),
             token,
@@ -101,8 +101,9 @@ impl Machine {
     fn first_wait_for_reserved_lock_us(&self) -> Option<u64> {
         // The revoke index lists the locks with waiters, by holder. Only a session with a part can hold a reserved
         // lock.
-        let holders = self.effects.asked.iter();
-        let holders = holders.filter(|(id, _)| self.sessions.get(**id).is_some_and(|holder| holder.part.is_some()));
+        let holders = self.effects.revokes.iter();
+        let holders =
+            holders.filter(|(id, _)| self.sessions.get(**id).is_some_and(|holder| holder.participation.is_some()));
         let starts_us = holders.flat_map(|(_, names)| names).filter_map(|name| {
             let reservation = self.sessions.reservations.of_lock(name)?;
             let (_, waiter) = self.table.get(name)?.queue()?.head()?;

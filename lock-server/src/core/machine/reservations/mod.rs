@@ -77,7 +77,7 @@ pub(super) struct StoredReservation {
     /// after the backup.
     longest_guarantee_us: u64,
     /// The session of the latest take-over that had to wait.
-    rival: Option<SessionId>,
+    take_over_session: Option<SessionId>,
 }
 
 /// Indexes of the live sessions that have a [`Participation`]. They are not part of snapshots.
@@ -87,7 +87,7 @@ pub(super) struct Reservations {
     by_holder: BTreeSet<(Resource, Owner, String, SessionId)>,
     locks: BTreeMap<LockName, SessionId>,
     /// Borrowers and takers, by identity and holder.
-    agents: BTreeSet<(Owner, String, SessionId)>,
+    borrowers_and_takers: BTreeSet<(Owner, String, SessionId)>,
 }
 
 impl Reservations {
@@ -103,15 +103,15 @@ impl Reservations {
 
 impl Session {
     pub(super) fn reservation(&self) -> Option<&StoredReservation> {
-        if let Role::Reservation(stored) = &self.part.as_ref()?.role { Some(stored) } else { None }
+        if let Role::Reservation(stored) = &self.participation.as_ref()?.role { Some(stored) } else { None }
     }
 
     fn reservation_mut(&mut self) -> Option<&mut StoredReservation> {
-        if let Role::Reservation(stored) = &mut self.part.as_mut()?.role { Some(stored) } else { None }
+        if let Role::Reservation(stored) = &mut self.participation.as_mut()?.role { Some(stored) } else { None }
     }
 
     fn has_role(&self, role: &Role) -> bool {
-        self.part.as_ref().is_some_and(|part| part.role == *role)
+        self.participation.as_ref().is_some_and(|part| part.role == *role)
     }
 
     pub(super) fn is_borrower(&self) -> bool {
@@ -120,7 +120,7 @@ impl Session {
 
     /// Whether this is a parking session that is waiting for a claim.
     pub(super) fn has_ticket(&self) -> bool {
-        self.is_parking && self.part.is_none()
+        self.is_parking && self.participation.is_none()
     }
 
     pub(super) fn longest_guarantee(&self) -> Duration {
@@ -143,7 +143,7 @@ impl Sessions {
         let Some((resource, owner, holder)) = self.key_of(id) else { return };
         let index = &mut self.reservations;
         let Some(resource) = resource else {
-            index.agents.insert((owner, holder, id));
+            index.borrowers_and_takers.insert((owner, holder, id));
             return;
         };
         if let Resource::Lock(name) = &resource {
@@ -159,7 +159,7 @@ impl Sessions {
         let Some((resource, owner, holder)) = self.key_of(id) else { return };
         let index = &mut self.reservations;
         let Some(resource) = resource else {
-            index.agents.remove(&(owner, holder, id));
+            index.borrowers_and_takers.remove(&(owner, holder, id));
             return;
         };
         if let Resource::Lock(name) = &resource {
@@ -207,7 +207,7 @@ impl Sessions {
     /// A live session's resource (if it is a reservation), identity and holder.
     fn key_of(&self, id: SessionId) -> Option<(Option<Resource>, Owner, String)> {
         let session = self.live(id)?;
-        let holder = session.part.as_ref()?.holder.clone();
+        let holder = session.participation.as_ref()?.holder.clone();
         Some((session.reservation().map(|stored| stored.resource.clone()), session.owner.clone(), holder))
     }
 
@@ -216,7 +216,7 @@ impl Sessions {
         let range = self.key_of(reservation).map(|(_, owner, holder)| {
             (owner.clone(), holder.clone(), SessionId(0))..=(owner, holder, SessionId(u64::MAX))
         });
-        let agents = range.into_iter().flat_map(|range| self.reservations.agents.range(range));
+        let agents = range.into_iter().flat_map(|range| self.reservations.borrowers_and_takers.range(range));
         agents.filter_map(|&(_, _, id)| Some((id, self.live(id)?)))
     }
 
@@ -251,7 +251,7 @@ impl Sessions {
         let until_us = now.delay_end(guarantee + guarantee / DRIFT_DIVISOR, session.lease);
         debug_assert!(until_us <= session.deadline_us, "L42: a promise outlasts the term of {id}");
 
-        session.changed = op;
+        session.last_changed_op = op;
         let stored = session.reservation_mut()?;
         stored.guaranteed_until_us = stored.guaranteed_until_us.max(until_us);
         stored.longest_guarantee_us = stored.longest_guarantee_us.max(micros(guarantee));
@@ -268,7 +268,7 @@ impl Machine {
         let lease = session.lease;
         if !session.is_evicted {
             session.is_evicted = true;
-            self.statistics.forced += 1;
+            self.statistics.forced_grants += 1;
         }
 
         if now || until_us <= self.time.0 {
@@ -278,7 +278,7 @@ impl Machine {
 
         // The reservation expires with its guarantees. Listings subtract the margin, but must show this whole wait.
         session.reservation_mut()?.margin_us = 0;
-        self.sessions.reschedule(self.applied, id, lease, until_us);
+        self.sessions.reschedule(self.applied_op, id, lease, until_us);
         Some(Evicted::Ending { lease_left_ms: ServiceTime(until_us).ms_since(self.time.0) })
     }
 

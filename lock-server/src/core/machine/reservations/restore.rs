@@ -14,14 +14,14 @@ impl Machine {
         let wait_us = self.opens_from_us.saturating_sub(self.time.0);
         for (id, session) in old.sessions.iter().filter(|(_, session)| !session.dead && !session.is_evicted) {
             let Some(stored) = session.reservation() else { continue };
-            self.applied += 1;
+            self.applied_op += 1;
             let open = Open { nonce: 0, lease_ms: 0, identity: session.identity.clone() };
             let copy = Session {
                 lease: session.lease,
                 deadline_us: session.deadline_us.saturating_add(wait_us),
                 is_parking: true,
-                part: session.part.clone(),
-                ..Session::new(self.applied, self.time, open, session.owner.clone())
+                participation: session.participation.clone(),
+                ..Session::new(self.applied_op, self.time, open, session.owner.clone())
             };
             self.sessions.insert(id, copy);
             self.sessions.index_participant(id);
@@ -30,7 +30,10 @@ impl Machine {
             }
             for (_, permit) in old.permits_in(id, stored.resource.name()) {
                 self.sessions.charge(id, PERMIT_ENTRIES);
-                self.semaphores.insert(FencingToken(self.applied), Permit { changed: self.applied, ..permit.clone() });
+                self.semaphores.insert(
+                    FencingToken(self.applied_op),
+                    Permit { last_changed_op: self.applied_op, ..permit.clone() },
+                );
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::core::machine::versioned::Object;
 const LOCK_RECORD_MIN_BYTES: usize = 10;
 
 /// The names that each session holds, in order, and how many of them are exclusive.
-pub(super) type Held = BTreeMap<SessionId, (Vec<LockName>, u64)>;
+pub(super) type HeldBySession = BTreeMap<SessionId, (Vec<LockName>, u64)>;
 
 #[derive(Serialize, Deserialize)]
 struct HolderRecord {
@@ -81,20 +81,20 @@ pub(super) fn take_locks(
     header: &HeaderRecord,
     format: Format,
     sessions: &mut Sessions,
-) -> Result<(Vec<(LockName, Lock)>, Held), SnapshotError> {
+) -> Result<(Vec<(LockName, Lock)>, HeldBySession), SnapshotError> {
     let room = usize::try_from(header.locks).unwrap_or(usize::MAX).min(rest.len() / LOCK_RECORD_MIN_BYTES);
     let mut locks: Vec<(LockName, Lock)> = Vec::with_capacity(room);
-    let mut held = Held::new();
+    let mut held = HeldBySession::new();
     for _ in 0..header.locks {
         let name: LockName = take(rest)?;
         check(locks.last().is_none_or(|(last, _)| *last < name), "locks are out of order")?;
         let changed: u64 = take(rest)?;
-        check(changed <= header.applied, "a lock was changed by a later op")?;
+        check(changed <= header.applied_op, "a lock was changed by a later op")?;
 
         let mut lock = take_holders(rest, changed)?;
         let waiter_count: usize = take(rest)?;
         if waiter_count > 0 {
-            take_waiters(rest, waiter_count, format, &name, lock.full(changed), sessions)?;
+            take_waiters(rest, waiter_count, format, &name, lock.make_full(changed), sessions)?;
         }
         // A lock with waiters can have no holder, because a lock set at the head may still be waiting for another lock.
         check(waiter_count > 0 || lock.holders().next().is_some(), "a lock has no holder")?;
@@ -148,7 +148,7 @@ fn take_waiters(
         let WaiterRecord { place, session, mode, acquire, since_us } = take(rest)?;
         let is_set = if format >= Format::V6 { take(rest)? } else { false };
         // A waiter's place is the number of the op with which it joined the queue.
-        check(last < place && place <= lock.changed, "a queue is out of order")?;
+        check(last < place && place <= lock.last_changed_op, "a queue is out of order")?;
         last = place;
         let owner = sessions.get_mut(session).ok_or(SnapshotError::Contradiction("a waiter has no session"))?;
         check(!lock.holders.contains_key(&session), "a session waits for what it holds")?;

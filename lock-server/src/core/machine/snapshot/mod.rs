@@ -37,7 +37,7 @@ use rsm::{RunningHash, SnapshotPart};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use self::locks::{Held, take_locks};
+use self::locks::{HeldBySession, take_locks};
 use self::permits::{CountsRecord, take_marks, take_permits};
 use self::records::{ForcedRecord, OwnerRecord, SessionRecordV3, SessionRecordV6, check_recoveries};
 use super::Machine;
@@ -113,7 +113,7 @@ pub(super) enum SnapshotError {
 #[derive(Serialize, Deserialize)]
 struct HeaderRecord {
     limits: Limits,
-    applied: u64,
+    applied_op: u64,
     hash: u64,
     time_us: u64,
     sessions: u64,
@@ -180,7 +180,7 @@ impl Machine {
     fn write_header(&self, format: Format) -> Vec<u8> {
         let header = HeaderRecord {
             limits: self.limits,
-            applied: self.applied,
+            applied_op: self.applied_op,
             hash: self.hash.0,
             time_us: self.time.0,
             sessions: self.sessions.len() as u64,
@@ -203,19 +203,19 @@ impl Machine {
     pub(super) fn begin_walk(&mut self, budget_bytes: usize) -> SnapshotPart {
         let format = self.snapshot_format();
         let header = self.write_header(format);
-        self.sessions.versioned().freeze(self.applied, format);
-        self.table.locks.freeze(self.applied, format);
+        self.sessions.versioned().freeze(self.applied_op, format);
+        self.table.locks.freeze(self.applied_op, format);
         if format >= Format::V8 {
-            self.semaphores.permits.freeze(self.applied, format);
-            self.marks.by_name.freeze(self.applied, format);
+            self.semaphores.permits.freeze(self.applied_op, format);
+            self.marks.by_name.freeze(self.applied_op, format);
         }
-        self.walk = Some(SnapshotCursor::Sessions);
+        self.snapshot_cursor = Some(SnapshotCursor::Sessions);
         self.continue_walk(header, budget_bytes)
     }
 
     /// Appends the next records to a part.
     pub(super) fn continue_walk(&mut self, mut bytes: Vec<u8>, budget_bytes: usize) -> SnapshotPart {
-        while let Some(walk) = self.walk {
+        while let Some(walk) = self.snapshot_cursor {
             let is_done = match walk {
                 SnapshotCursor::Sessions => self.sessions.versioned().write_some(budget_bytes, &mut bytes),
                 SnapshotCursor::Locks => self.table.locks.write_some(budget_bytes, &mut bytes),
@@ -225,7 +225,7 @@ impl Machine {
             if !is_done {
                 return SnapshotPart { bytes, is_last: false };
             }
-            self.walk = match walk {
+            self.snapshot_cursor = match walk {
                 SnapshotCursor::Sessions => Some(SnapshotCursor::Locks),
                 SnapshotCursor::Locks => Some(SnapshotCursor::Permits),
                 SnapshotCursor::Permits => Some(SnapshotCursor::Marks),
@@ -240,7 +240,7 @@ impl Machine {
         self.table.locks.thaw();
         self.semaphores.permits.thaw();
         self.marks.by_name.thaw();
-        self.walk = None;
+        self.snapshot_cursor = None;
     }
 
     /// Replaces the state, and leaves the machine not serving. On error, the state is unchanged.
@@ -251,8 +251,8 @@ impl Machine {
         let header: HeaderRecord = take(&mut rest)?;
         let counts: CountsRecord = if format >= Format::V8 { take(&mut rest)? } else { CountsRecord::default() };
         let token_offset: Option<u64> = if format >= Format::V10 { take(&mut rest)? } else { None };
-        check(token_offset < Some(header.applied.min(FLOOR_END)), "the offset of its tokens is too large")?;
-        check(header.applied < OP_END, "its op number is too large")?;
+        check(token_offset < Some(header.applied_op.min(FLOOR_END)), "the offset of its tokens is too large")?;
+        check(header.applied_op < OP_END, "its op number is too large")?;
         let time = ServiceTime(header.time_us);
 
         let (mut sessions, forced) = take_sessions(&mut rest, &header, format)?;
@@ -280,7 +280,7 @@ impl Machine {
         // Nothing can fail from here on. The entry limit and the statistics are not in snapshots, so they are kept.
         *self = Machine {
             limits: Limits { entries: self.limits.entries, ..header.limits },
-            applied: header.applied,
+            applied_op: header.applied_op,
             token_offset,
             hash: RunningHash(header.hash),
             time,
@@ -296,7 +296,7 @@ impl Machine {
             permit_statistics: std::mem::take(&mut self.permit_statistics),
             job_faults: std::mem::take(&mut self.job_faults),
             effects,
-            walk: None,
+            snapshot_cursor: None,
             statistics: Statistics { waiters, ..std::mem::take(&mut self.statistics) },
         };
         self.recount_usage();
@@ -337,7 +337,7 @@ fn take_sessions(
             session.is_parking = take(rest)?;
         }
         if format >= Format::V11 {
-            session.part = take(rest)?;
+            session.participation = take(rest)?;
         }
         sessions.insert(id, session);
     }
@@ -345,12 +345,12 @@ fn take_sessions(
 }
 
 /// Gives each session the index of the locks that it holds.
-fn index_held_locks(held: Held, sessions: &mut Sessions) -> Result<(), SnapshotError> {
+fn index_held_locks(held: HeldBySession, sessions: &mut Sessions) -> Result<(), SnapshotError> {
     for (session, (names, exclusive)) in held {
         let holder = sessions.get_mut(session).ok_or(SnapshotError::Contradiction("a holder has no session"))?;
         check(!holder.is_parking || (names.len(), exclusive) == (1, 1), "a parking session has other locks")?;
         holder.held = names.into_iter().collect();
-        holder.exclusive = exclusive;
+        holder.exclusive_count = exclusive;
     }
     Ok(())
 }
@@ -374,7 +374,7 @@ fn attach_forced_grants(
 
 impl Object<SessionId> for Session {
     fn changed(&self) -> u64 {
-        self.changed
+        self.last_changed_op
     }
 
     fn write(&self, id: &SessionId, format: Format, bytes: &mut Vec<u8>) {
@@ -392,7 +392,7 @@ impl Object<SessionId> for Session {
             put(bytes, &self.is_parking);
         }
         if format >= Format::V11 {
-            put(bytes, &self.part);
+            put(bytes, &self.participation);
         }
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct CountsRecord {
 
 impl Object<FencingToken> for Permit {
     fn changed(&self) -> u64 {
-        self.changed
+        self.last_changed_op
     }
 
     fn write(&self, token: &FencingToken, _: Format, bytes: &mut Vec<u8>) {
@@ -29,7 +29,7 @@ impl Object<FencingToken> for Permit {
 
 impl Object<LockName> for StoredMark {
     fn changed(&self) -> u64 {
-        self.changed
+        self.last_changed_op
     }
 
     fn write(&self, _: &LockName, format: Format, bytes: &mut Vec<u8>) {
@@ -54,7 +54,10 @@ pub(super) fn take_permits(
         check(last < token, "permits are out of order")?;
         last = token;
         // A permit's token is the number of the op that asked for it.
-        check(token.0 <= permit.changed && permit.changed <= header.applied, "a permit was changed by a later op")?;
+        check(
+            token.0 <= permit.last_changed_op && permit.last_changed_op <= header.applied_op,
+            "a permit was changed by a later op",
+        )?;
 
         // A dead session can have permits, but only until the sweep has cleaned up after it.
         let owner = sessions.get(permit.session);
@@ -94,7 +97,7 @@ pub(super) fn take_marks(
         }
         check(last.as_ref() < Some(&stored.mark.name), "marks are out of order")?;
         last = Some(stored.mark.name.clone());
-        check(stored.changed <= header.applied, "a mark was set by a later op")?;
+        check(stored.last_changed_op <= header.applied_op, "a mark was set by a later op")?;
         marks.insert(stored);
     }
     Ok(marks)

@@ -13,13 +13,13 @@ use lock_protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::{HeaderRecord, SnapshotError, check};
-use crate::core::machine::force::{FORCED_MAX, Forced};
+use crate::core::machine::force::{FORCED_MAX, UnconfirmedGrant};
 use crate::core::machine::owners::Owner;
 use crate::core::machine::recovery::Assignee;
 use crate::core::machine::retained::Retention;
 use crate::core::machine::sessions::{Session, Sessions};
 use crate::core::machine::table::Table;
-use crate::core::machine::window::{Done, Window};
+use crate::core::machine::window::{RequestRecord, Window};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct SessionRecordV3 {
@@ -29,9 +29,9 @@ pub(super) struct SessionRecordV3 {
     deadline_us: u64,
     dead: bool,
     identity: ClientIdentity,
-    changed: u64,
+    last_changed_op: u64,
     floor: RequestNumber,
-    pub(super) done: Vec<(RequestNumber, Done)>,
+    pub(super) done: Vec<(RequestNumber, RequestRecord)>,
     pub(super) forced: Vec<ForcedRecord>,
 }
 
@@ -74,7 +74,7 @@ impl SessionRecordV3 {
             deadline_us: session.deadline_us,
             dead: session.dead,
             identity: session.identity.clone(),
-            changed: session.changed,
+            last_changed_op: session.last_changed_op,
             floor: session.window.floor(),
             done: session.window.iter().map(|(number, done)| (number, done.clone())).collect(),
             forced: session.forced.iter().map(ForcedRecord::of).collect(),
@@ -94,8 +94,8 @@ impl SessionRecordV6 {
         let lease = Duration::from_millis(v3.lease_ms);
         check((LEASE_MIN..=LEASE_MAX).contains(&lease), "a lease is out of range")?;
         // A session's id is the number of the op that opened it.
-        check((1..=header.applied).contains(&v3.id.0), "a session was opened by a later op")?;
-        check(v3.changed <= header.applied, "a session was changed by a later op")?;
+        check((1..=header.applied_op).contains(&v3.id.0), "a session was opened by a later op")?;
+        check(v3.last_changed_op <= header.applied_op, "a session was changed by a later op")?;
         check(v3.dead || v3.deadline_us > header.time_us, "a session is live after its deadline")?;
         let delay = Duration::from_millis(options.lock_delay_ms);
         check(delay <= LOCK_DELAY_MAX, "a lock delay is out of range")?;
@@ -122,14 +122,14 @@ impl SessionRecordV6 {
             parent: None,
             is_evicted: false,
             is_parking: false,
-            part: None,
+            participation: None,
             entries: 0,
             options,
             retention,
             window,
-            changed: v3.changed,
+            last_changed_op: v3.last_changed_op,
             held: BTreeSet::new(),
-            exclusive: 0,
+            exclusive_count: 0,
             waiting: BTreeMap::new(),
             forced: BTreeMap::new(),
         };
@@ -145,12 +145,12 @@ pub(super) fn check_recoveries(header: &HeaderRecord, sessions: &Sessions) -> Re
             check(retention.recovery.is_none(), "a session without a group has a recovery")?;
             continue;
         };
-        if let Assignee::Assigned { to, token, .. } = recovery.turn {
+        if let Assignee::Assigned { to, token, .. } = recovery.assignee {
             check(
                 sessions.recoveries.is_live(group, to),
                 "a recovery is assigned to a session that is not a live one of its group",
             )?;
-            check((1..=header.applied).contains(&token.0), "a recovery was assigned by a later op")?;
+            check((1..=header.applied_op).contains(&token.0), "a recovery was assigned by a later op")?;
         }
         check(
             !sessions.recoveries.is_needlessly_unassigned(group, recovery),
@@ -161,8 +161,8 @@ pub(super) fn check_recoveries(header: &HeaderRecord, sessions: &Sessions) -> Re
 }
 
 impl ForcedRecord {
-    fn of((name, forced): (&LockName, &Forced)) -> ForcedRecord {
-        let Forced { token, mode, acquire, blocked_until_us } = *forced;
+    fn of((name, forced): (&LockName, &UnconfirmedGrant)) -> ForcedRecord {
+        let UnconfirmedGrant { token, mode, acquire, blocked_until_us } = *forced;
         ForcedRecord { name: name.clone(), token, mode, acquire, blocked_until_us }
     }
 
@@ -176,15 +176,15 @@ impl ForcedRecord {
     ) -> Result<(), SnapshotError> {
         let ForcedRecord { name, token, mode, acquire, blocked_until_us } = self;
         let entry = sessions.live(session).ok_or(SnapshotError::Contradiction("a forced grant has no session"))?;
-        let changed = entry.changed;
+        let changed = entry.last_changed_op;
         check(entry.forced.len() < FORCED_MAX, "a session has too many forced grants")?;
-        check((1..=header.applied).contains(&token.0), "a forced grant was made by a later op")?;
+        check((1..=header.applied_op).contains(&token.0), "a forced grant was made by a later op")?;
         check(!entry.waiting.contains_key(&name), "a session waits for a lock that it has to confirm")?;
         let grant = table.get(&name).and_then(|lock| lock.holder(session));
         let is_held = grant.is_some_and(|grant| (grant.token(), grant.mode(), grant.acquire) == (token, mode, acquire));
         check(is_held == blocked_until_us.is_some(), "a blocked lock has no holder, or a held lock is not blocked")?;
         check(is_held || grant.is_none(), "a session holds a lock that it has to confirm")?;
-        sessions.force(changed, session, name, Forced { token, mode, acquire, blocked_until_us });
+        sessions.force(changed, session, name, UnconfirmedGrant { token, mode, acquire, blocked_until_us });
         Ok(())
     }
 }

@@ -283,8 +283,8 @@ impl Caller {
     }
 
     /// See [`lock_protocol::Level::listable_prefixes`].
-    pub(crate) fn listable(&self) -> Vec<String> {
-        self.access.as_ref().map_or(vec![String::new()], |access| access.0.rules.read().listable(self.names()))
+    pub(crate) fn listable_prefixes(&self) -> Vec<String> {
+        self.access.as_ref().map_or(vec![String::new()], |access| access.0.rules.read().listable_prefixes(self.names()))
     }
 
     pub(crate) fn may_query(&self, query: &Query) -> Result<(), Refusal> {
@@ -293,20 +293,20 @@ impl Caller {
             Query::Inspect { name } | Query::Forced { name } => name.as_str(),
             Query::Kept { .. } => "",
         };
-        self.may(Action::List, target)
+        self.authorize(Action::List, target)
     }
 
     pub(crate) fn may_change_members(&self, change: &MemberChange) -> Result<(), Refusal> {
         match change {
-            MemberChange::Promote { .. } => self.may(Action::Promote, ""),
+            MemberChange::Promote { .. } => self.authorize(Action::Promote, ""),
             MemberChange::Add { .. } | MemberChange::Remove { .. } | MemberChange::Replace { .. } => {
-                self.may(Action::Members, "")
+                self.authorize(Action::Members, "")
             }
         }
     }
 
     /// Every prefix in a request goes through this check, so it also limits their size.
-    pub(crate) fn may(&self, action: Action, target: &str) -> Result<(), Refusal> {
+    pub(crate) fn authorize(&self, action: Action, target: &str) -> Result<(), Refusal> {
         check_size("a prefix", target, LockName::MAX_BYTES)?;
         self.check(action, target).map_err(Refusal::Denied)
     }
@@ -317,7 +317,7 @@ impl Caller {
             return Err(format!("{}; {}", denial(), built_in::denial_hint()));
         }
         if let Some(access) = &self.access
-            && !access.0.rules.read().allow(self.names(), action, target)
+            && !access.0.rules.read().allows(self.names(), action, target)
         {
             return Err(denial());
         }

@@ -91,7 +91,7 @@ impl Rules {
     }
 
     /// See [`lock_protocol::Level::listable_prefixes`].
-    pub(super) fn listable(&self, names: &[String]) -> Vec<String> {
+    pub(super) fn listable_prefixes(&self, names: &[String]) -> Vec<String> {
         let rules = self.rule.iter().filter(|rule| rule.may.contains(&Action::List) && rule.applies_to(names));
         let mut prefixes = Vec::from_iter(rules.map(|rule| rule.prefix.clone()).collect::<BTreeSet<_>>());
         prefixes.dedup_by(|longer, kept| longer.starts_with(kept.as_str()));
@@ -100,7 +100,7 @@ impl Rules {
 
     /// Returns whether a client with these names may do this to all locks whose names begin with
     /// `target`.
-    pub(super) fn allow(&self, names: &[String], action: Action, target: &str) -> bool {
+    pub(super) fn allows(&self, names: &[String], action: Action, target: &str) -> bool {
         self.rule
             .iter()
             .any(|rule| rule.may.contains(&action) && target.starts_with(&rule.prefix) && rule.applies_to(names))

@@ -62,12 +62,12 @@ fn each_action_is_allowed_by_a_rule_and_refused_without_one() {
         ("operator", Action::Backup, "", true),
         ("indexer-7", Action::Backup, "", false),
     ] {
-        let answer = caller(name, &access).may(action, target);
+        let answer = caller(name, &access).authorize(action, target);
         assert_eq!(answer.is_ok(), allowed, "{name} {action:?} '{target}': {answer:?}");
     }
     let unnamed = caller("", &access);
-    unnamed.may(Action::List, "public/").expect("every client may");
-    let line = unnamed.may(Action::List, "").expect_err("refused").to_string();
+    unnamed.authorize(Action::List, "public/").expect("every client may");
+    let line = unnamed.authorize(Action::List, "").expect_err("refused").to_string();
     assert!(line.contains("without a DNS name or URI in its certificate"), "{line}");
 }
 
@@ -76,8 +76,8 @@ fn the_refusals_have_the_specified_texts() {
     let (_dir, access) = access("[[rule]]\nclient = \"operator\"\nmay = [\"list\"]");
     let shop = caller("shop", &access.expect("right"));
     assert_listed("no-rule", shop.check_any_permission("open a session"));
-    assert_listed("no-rule", shop.may(Action::List, "the quota has reached its limit"));
-    assert_listed("other", shop.may(Action::List, &"a".repeat(256)));
+    assert_listed("no-rule", shop.authorize(Action::List, "the quota has reached its limit"));
+    assert_listed("other", shop.authorize(Action::List, &"a".repeat(256)));
 }
 
 #[test]
@@ -96,10 +96,10 @@ fn the_built_in_rules_let_only_the_operator_and_the_members_of_this_cluster_mana
     ] {
         let caller = caller_without_file(names);
         for action in [Action::Acquire, Action::List, Action::Reserve] {
-            caller.may(action, "").expect("every client may");
+            caller.authorize(action, "").expect("every client may");
         }
         for action in [Action::ForceRelease, Action::Members, Action::Promote, Action::Backup] {
-            assert_eq!(caller.may(action, "").is_ok(), is_privileged, "{names}: {action:?}");
+            assert_eq!(caller.authorize(action, "").is_ok(), is_privileged, "{names}: {action:?}");
         }
     }
 }
@@ -115,17 +115,17 @@ fn the_built_in_rules_change_neither_an_identity_nor_the_fingerprint() {
 fn a_rules_file_replaces_the_built_in_rules() {
     let (_dir, access) = access("[[rule]]\nclient = 'shop'\nmay = ['backup']");
     let access = access.expect("right");
-    caller("shop", &access).may(Action::Backup, "").expect("its rule allows it");
+    caller("shop", &access).authorize(Action::Backup, "").expect("its rule allows it");
     for name in ["operator", "member.prod"] {
-        caller(name, &access).may(Action::Backup, "").expect_err("it has no rule");
+        caller(name, &access).authorize(Action::Backup, "").expect_err("it has no rule");
     }
 }
 
 #[test]
 fn without_tls_everything_is_allowed() {
     let client = Caller::new(None, None, "prod");
-    client.may(Action::Members, "").expect("allowed");
-    client.may(Action::Acquire, "a").expect("allowed");
+    client.authorize(Action::Members, "").expect("allowed");
+    client.authorize(Action::Acquire, "a").expect("allowed");
 }
 
 #[test]
@@ -204,15 +204,15 @@ fn changed_rules_are_used_at_once_and_damaged_ones_are_ignored() {
     let generation = access.generation();
     std::fs::write(&path, "[[rule").expect("written");
     access.refresh();
-    indexer.may(Action::Acquire, "index/a").expect("as before");
+    indexer.authorize(Action::Acquire, "index/a").expect("as before");
     assert_eq!(access.generation(), generation);
     std::fs::write(&path, "[[rule]]\nclient = 'other'\nmay = ['list']").expect("written");
     access.refresh();
-    indexer.may(Action::Acquire, "index/a").expect_err("its rule is gone");
+    indexer.authorize(Action::Acquire, "index/a").expect_err("its rule is gone");
     assert_ne!(access.generation(), generation);
     std::fs::remove_file(&path).expect("removed");
     access.refresh();
-    indexer.may(Action::Acquire, "index/a").expect_err("a missing file allows nothing more");
+    indexer.authorize(Action::Acquire, "index/a").expect_err("a missing file allows nothing more");
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn a_file_that_allows_nothing_does_not_replace_the_rules_and_is_reported_at_star
         std::fs::write(dir.path().join("access.toml"), text).expect("written");
         rules.refresh();
         assert!(rules.is_rejected() && access(text).1.expect("a member starts").is_rejected(), "{text}");
-        assert_eq!(caller("indexer-7", &rules).listable(), ["index/", "public/"]);
+        assert_eq!(caller("indexer-7", &rules).listable_prefixes(), ["index/", "public/"]);
     }
 }
 

@@ -18,11 +18,11 @@ const RESERVE_DIVISOR: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Forwarders {
     /// Maximum number of connections that one member forwards.
-    most: usize,
+    connections_max: usize,
     /// Number of open connections from each host that has any.
     hosts: Mutex<BTreeMap<IpAddr, usize>>,
     /// Counts the connections that this member forwards itself. Unset until the member is listening.
-    pub(crate) own: OnceLock<Arc<ConnectionCounters>>,
+    pub(crate) own_counters: OnceLock<Arc<ConnectionCounters>>,
 }
 
 /// Counts a forwarded connection until it is dropped.
@@ -30,11 +30,14 @@ pub(crate) struct Forwarded<'a>(&'a Forwarders, IpAddr);
 
 impl Forwarders {
     pub(crate) fn new(most: usize) -> Self {
-        Forwarders { most, hosts: Mutex::default(), own: OnceLock::new() }
+        Forwarders { connections_max: most, hosts: Mutex::default(), own_counters: OnceLock::new() }
     }
 
     pub(crate) fn has_only_reserve(&self, host: IpAddr) -> bool {
-        self.hosts.lock().get(&host).is_some_and(|open| *open >= self.most - self.most / RESERVE_DIVISOR)
+        self.hosts
+            .lock()
+            .get(&host)
+            .is_some_and(|open| *open >= self.connections_max - self.connections_max / RESERVE_DIVISOR)
     }
 
     pub(crate) fn join(&self, host: IpAddr) -> Forwarded<'_> {
@@ -44,8 +47,8 @@ impl Forwarders {
 
     /// The resource's name, usage and limit, for whichever is fullest among this member and those that forward to it.
     pub(crate) fn resource(&self) -> (&'static str, usize, usize) {
-        let own = self.own.get().map_or(0, |counters| counters.forwarded());
-        ("forwarded", self.hosts.lock().values().copied().fold(own, usize::max), self.most)
+        let own = self.own_counters.get().map_or(0, |counters| counters.forwarded());
+        ("forwarded", self.hosts.lock().values().copied().fold(own, usize::max), self.connections_max)
     }
 }
 

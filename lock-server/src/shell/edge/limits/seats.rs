@@ -25,12 +25,12 @@ const TLS_CONNECTIONS_PER_MS: usize = 2;
 /// This member's seats.
 #[derive(Debug)]
 pub(crate) struct Seats {
-    most: usize,
+    capacity: usize,
     taken: AtomicUsize,
     /// Keeps two network threads from both taking the last seat.
-    admitting: Mutex<()>,
+    admission_lock: Mutex<()>,
     /// Number of sessions that the open connections have attached.
-    attached: AtomicUsize,
+    attached_sessions: AtomicUsize,
 }
 
 /// One connection's seat, which may not have been taken yet.
@@ -40,7 +40,7 @@ pub(crate) struct Seat {
     is_taken: AtomicBool,
     /// Number of opens that were not rejected.
     opens: AtomicUsize,
-    attached: AtomicUsize,
+    attached_sessions: AtomicUsize,
 }
 
 impl Seats {
@@ -55,7 +55,12 @@ impl Seats {
             );
         }
         let most = wanted.map_or(possible, |wanted| wanted.min(possible));
-        Arc::new(Seats { most, admitting: Mutex::new(()), taken: AtomicUsize::new(0), attached: AtomicUsize::new(0) })
+        Arc::new(Seats {
+            capacity: most,
+            admission_lock: Mutex::new(()),
+            taken: AtomicUsize::new(0),
+            attached_sessions: AtomicUsize::new(0),
+        })
     }
 
     pub(crate) fn seat(self: &Arc<Self>) -> Seat {
@@ -63,18 +68,18 @@ impl Seats {
             seats: Arc::clone(self),
             is_taken: AtomicBool::new(false),
             opens: AtomicUsize::new(0),
-            attached: AtomicUsize::new(0),
+            attached_sessions: AtomicUsize::new(0),
         }
     }
 
     /// Whether the next connection would get no seat.
     pub(crate) fn is_full(&self) -> bool {
-        self.taken.load(Relaxed) >= self.most
+        self.taken.load(Relaxed) >= self.capacity
     }
 
     /// The resource's name, usage and limit.
     pub(crate) fn resource(&self) -> (&'static str, usize, usize) {
-        ("seats", self.taken.load(Relaxed), self.most)
+        ("seats", self.taken.load(Relaxed), self.capacity)
     }
 
     /// See [`lock_protocol::Load::spread_ms`].
@@ -94,7 +99,7 @@ impl Seat {
     /// # Errors
     /// Fails if all seats are taken, or are being kept for sessions that have not reconnected yet.
     pub(crate) fn take_for_open(&self, earlier: usize) -> Result<(), Refusal> {
-        let Seats { most, taken, attached, admitting } = &*self.seats;
+        let Seats { capacity: most, taken, attached_sessions: attached, admission_lock: admitting } = &*self.seats;
         let _alone = admitting.lock();
         if self.is_taken.load(Relaxed) {
             self.opens.fetch_add(1, Relaxed);
@@ -116,8 +121,8 @@ impl Seat {
 
     /// Called when an open is rejected after [`Seat::take_for_open`]. A connection without a session gives its seat
     /// back.
-    pub(crate) fn refused(&self) {
-        if self.opens.fetch_sub(1, Relaxed) == 1 && self.attached.load(Relaxed) == 0 {
+    pub(crate) fn on_open_rejected(&self) {
+        if self.opens.fetch_sub(1, Relaxed) == 1 && self.attached_sessions.load(Relaxed) == 0 {
             self.seats.taken.fetch_sub(self.is_taken.swap(false, Relaxed).into(), Relaxed);
         }
     }
@@ -127,14 +132,14 @@ impl Seat {
         if !self.is_taken.swap(true, Relaxed) {
             self.seats.taken.fetch_add(1, Relaxed);
         }
-        self.attached.fetch_add(sessions, Relaxed);
-        self.seats.attached.fetch_add(sessions, Relaxed);
+        self.attached_sessions.fetch_add(sessions, Relaxed);
+        self.seats.attached_sessions.fetch_add(sessions, Relaxed);
     }
 
     /// Frees the seat, because the connection's sessions have gone.
     pub(crate) fn release(&self) {
         self.seats.taken.fetch_sub(self.is_taken.swap(false, Relaxed).into(), Relaxed);
-        self.seats.attached.fetch_sub(self.attached.swap(0, Relaxed), Relaxed);
+        self.seats.attached_sessions.fetch_sub(self.attached_sessions.swap(0, Relaxed), Relaxed);
     }
 }
 
@@ -186,6 +191,6 @@ mod tests {
 
     #[test]
     fn the_limit_is_derived_from_the_file_descriptor_limit() {
-        assert_eq!((Seats::new(None, 800).most, Seats::new(Some(5000), 800).most), (700, 700));
+        assert_eq!((Seats::new(None, 800).capacity, Seats::new(Some(5000), 800).capacity), (700, 700));
     }
 }

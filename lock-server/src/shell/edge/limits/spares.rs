@@ -29,7 +29,7 @@ struct State {
     /// Later connections have higher keys.
     connections: BTreeMap<u64, Entry>,
     /// Number of connections that have been told to close, but have not closed yet.
-    closing: usize,
+    closing_count: usize,
     paused_until: Option<Instant>,
 }
 
@@ -40,7 +40,7 @@ struct Entry {
 }
 
 /// Keeps a connection listed until this is dropped.
-pub(crate) struct Listed<'a> {
+pub(crate) struct Registration<'a> {
     spares: &'a Spares,
     key: u64,
     calls: Arc<Calls>,
@@ -54,13 +54,13 @@ pub(crate) struct InFlightGuard(Arc<Calls>);
 
 impl Spares {
     /// Lists a connection. Serve it in an `Abortable` with the returned registration.
-    pub(crate) fn list(&self, seat: Arc<Seat>) -> (Listed<'_>, AbortRegistration) {
+    pub(crate) fn register(&self, seat: Arc<Seat>) -> (Registration<'_>, AbortRegistration) {
         let (close, registration) = AbortHandle::new_pair();
         let calls = Arc::new(Calls(Mutex::new((0, Instant::now()))));
         let connections = &mut self.0.lock().connections;
         let key = connections.last_key_value().map_or(0, |(last, _)| last + 1);
         connections.insert(key, Entry { seat, calls: Arc::clone(&calls), close });
-        (Listed { spares: self, key, calls }, registration)
+        (Registration { spares: self, key, calls }, registration)
     }
 
     /// Closes up to this number of spare connections, and returns how many.
@@ -68,7 +68,7 @@ impl Spares {
         let mut state = self.0.lock();
         let now = Instant::now();
         // The caller still counts the connections that are closing, so it would ask for their room again.
-        if state.closing > 0 || state.paused_until.is_some_and(|until| now < until) {
+        if state.closing_count > 0 || state.paused_until.is_some_and(|until| now < until) {
             return 0;
         }
 
@@ -77,7 +77,7 @@ impl Spares {
             entry.close.abort();
             closed += 1;
         }
-        state.closing = closed;
+        state.closing_count = closed;
         if closed < most {
             state.paused_until = Some(now + SEARCH_PAUSE);
         }
@@ -105,7 +105,7 @@ impl Entry {
     }
 }
 
-impl Listed<'_> {
+impl Registration<'_> {
     pub(crate) fn begin_call(&self) -> InFlightGuard {
         let (under_way, _) = &mut *self.calls.0.lock();
         *under_way += 1;
@@ -113,11 +113,11 @@ impl Listed<'_> {
     }
 }
 
-impl Drop for Listed<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut state = self.spares.0.lock();
         if state.connections.remove(&self.key).is_some_and(|entry| entry.close.is_aborted()) {
-            state.closing -= 1;
+            state.closing_count -= 1;
         }
     }
 }
@@ -143,12 +143,12 @@ mod tests {
         let seats = Seats::new(None, 1000);
         let seat = Arc::new(seats.seat());
         seat.take_for(1);
-        let seated = spares.list(seat);
-        let [waiting, used, idle] = [(); 3].map(|()| spares.list(Arc::new(seats.seat())));
+        let seated = spares.register(seat);
+        let [waiting, used, idle] = [(); 3].map(|()| spares.register(Arc::new(seats.seat())));
         let _call = waiting.0.begin_call();
         advance(IDLE_MIN).await;
         drop(used.0.begin_call());
-        let new = spares.list(Arc::new(seats.seat()));
+        let new = spares.register(Arc::new(seats.seat()));
 
         assert_eq!(spares.close(5), 1);
         let are_closed =
@@ -160,7 +160,7 @@ mod tests {
     async fn no_more_connections_are_closed_until_the_previous_ones_are_gone() {
         let spares = Spares::default();
         let seats = Seats::new(None, 1000);
-        let [first, _second] = [(); 2].map(|()| spares.list(Arc::new(seats.seat())));
+        let [first, _second] = [(); 2].map(|()| spares.register(Arc::new(seats.seat())));
         advance(IDLE_MIN).await;
         assert_eq!([spares.close(1), spares.close(1)], [1, 0]);
         drop(first);

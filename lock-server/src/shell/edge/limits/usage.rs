@@ -106,7 +106,7 @@ impl Service {
         let look = move |application: &mut LockApplication| {
             application.machine().lock_entries_of(&identity) > most - most.div_ceil(4)
         };
-        self.visitor.share.is_near_quota(self.edge.handle.visit(look)).await
+        self.connection_state.share.is_near_quota(self.edge.handle.visit(look)).await
     }
 
     /// Returns the member's resource usage, and one page of the identities after `after`. A client that may not list
@@ -114,7 +114,7 @@ impl Service {
     pub(crate) async fn on_usage(&self, mut after: Option<String>) -> Result<Usage, Refusal> {
         self.caller.check_any_permission("read the usage")?;
         check_size("an identity", after.as_deref().unwrap_or_default(), IDENTITY_MAX_BYTES)?;
-        if self.caller.may(Action::List, "").is_ok() {
+        if self.caller.authorize(Action::List, "").is_ok() {
             return self.usage_page(after).await;
         }
 

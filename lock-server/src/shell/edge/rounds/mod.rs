@@ -46,7 +46,7 @@ pub(super) struct Rounds(mpsc::UnboundedSender<Call>);
 struct Call {
     commands: Vec<Vec<u8>>,
     room: Room,
-    then: Box<dyn FnOnce(Replies) + Send>,
+    on_replies: Box<dyn FnOnce(Replies) + Send>,
 }
 
 /// The calls in a round, each with its number of commands.
@@ -104,7 +104,7 @@ impl Rounds {
             return then(Vec::new());
         }
         // An error means that the runtime is shutting down.
-        drop(self.0.send(Call { commands, room, then: Box::new(then) }));
+        drop(self.0.send(Call { commands, room, on_replies: Box::new(then) }));
     }
 }
 
@@ -126,7 +126,7 @@ fn collect(next: &mut Option<Call>, calls: &mut mpsc::UnboundedReceiver<Call>) -
 fn answer(round: Round, replies: Replies) {
     let mut replies = replies.into_iter();
     let now = Instant::now();
-    for (count, Call { room, then, .. }) in round {
+    for (count, Call { room, on_replies: then, .. }) in round {
         room.free(now);
         let own = replies.by_ref().take(count).collect();
         // A panic is only logged, because without this task no call on the thread would ever be answered again.

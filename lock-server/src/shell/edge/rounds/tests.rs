@@ -87,7 +87,7 @@ async fn c2_a_cancelled_call_is_submitted_and_keeps_its_room_until_its_ops_are_a
     let round = scene.next_round().await;
     assert!(scene.room(&[vec![0]]).is_none());
     echo(round);
-    with_timeout(scene.share.room(Lane::Acquire, &whole_window)).await.expect("the room is free");
+    with_timeout(scene.share.reserve_room(Lane::Acquire, &whole_window)).await.expect("the room is free");
 }
 
 #[tokio::test]

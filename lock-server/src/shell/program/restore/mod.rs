@@ -107,7 +107,7 @@ async fn run_restore(flags: RestoreFlags) -> Result<String, String> {
     let made = rsm::make_restored_store(node, plan.op, &state, replaces_store, &plan.members);
     let (cluster, aside) = made.map_err(|error| error.to_string())?;
 
-    let report = Report { node, request: &request, plan: &plan, cluster, aside };
+    let report = Report { node, request: &request, plan: &plan, cluster, set_aside_dir: aside };
     for warning in &plan.warnings {
         warn(&report.warning(warning));
     }
@@ -115,7 +115,7 @@ async fn run_restore(flags: RestoreFlags) -> Result<String, String> {
 }
 
 fn warn(line: &str) {
-    rsm_service::say(&format!("warning: {line}"));
+    rsm_service::print_to_stderr(&format!("warning: {line}"));
 }
 
 #[cfg(test)]

@@ -102,7 +102,7 @@ fn add_directories(sources: &mut Vec<Source>, dirs: &[PathBuf], node: &NodeSetti
     }
 
     // A replaced cluster can still contribute tokens, leases and members to the restore of another one.
-    match outdated.into_iter().find(|(index, _)| sources[*index].fits(sources)) {
+    match outdated.into_iter().find(|(index, _)| sources[*index].is_same_cluster(sources)) {
         Some((_, line)) => Err(line),
         None => Ok(own),
     }
@@ -133,7 +133,7 @@ fn source_of_interrupted_restore(
 fn add_timer_file(sources: &mut Vec<Source>, path: &Path) {
     let name = format!("the backup-file {}", path.display());
     match read(path).and_then(|bytes| backup_source(name.clone(), &bytes)) {
-        Ok(backup) if backup.fits(sources) => sources.push(backup),
+        Ok(backup) if backup.is_same_cluster(sources) => sources.push(backup),
         Ok(backup) => {
             // Its members may still be serving.
             sources.push(backup.keep_only_members());

@@ -22,7 +22,7 @@ pub(super) struct Report<'a> {
     /// Id of the new cluster.
     pub(super) cluster: ClusterId,
     /// The subdirectory that holds the data directory's previous files, if it had a store.
-    pub(super) aside: Option<PathBuf>,
+    pub(super) set_aside_dir: Option<PathBuf>,
 }
 
 impl Report<'_> {
@@ -41,7 +41,7 @@ impl Report<'_> {
             node.cluster, plan.origin
         );
         text += &plan.source_lines;
-        if let Some(aside) = &self.aside {
+        if let Some(aside) = &self.set_aside_dir {
             text += &format!("the old files are now in {}\n", aside.display());
         }
         text
@@ -176,7 +176,7 @@ impl Report<'_> {
              remove everything in {} except the subdirectories before-restore-*",
             self.node.data_dir.display()
         );
-        if let Some(aside) = &self.aside {
+        if let Some(aside) = &self.set_aside_dir {
             text += &format!("; then add --old-data-dir {}", aside.display());
         }
         text

@@ -43,7 +43,7 @@ fn a_stopping_service_serves_only_holders_and_never_gives_their_locks_back() {
     let holder = script.open(1);
     let waiter = script.open(2);
     script.take(holder, "a");
-    let Ok(Asked::Waits(id)) = script.ask(waiter, &["a"], None) else { panic!("it is in use") };
+    let Ok(RequestResult::Waits(id)) = script.ask(waiter, &["a"], None) else { panic!("it is in use") };
     script.sessions.stop(script.now);
     assert_eq!(script.ask(waiter, &["a"], Some(id)), Err(Refusal::Stopping));
     script.take(holder, "b");
@@ -61,10 +61,12 @@ fn a_new_permit_does_not_cut_short_the_guarantee_of_the_lost_one_it_replaces() {
     let wanted = Wanted { items: vec![item], kind: GrantKind::Permit(PermitSize::new(2, 1).expect("a size")) };
     for token in [1, 2] {
         script.lose(token - 1);
-        let Ok(Asked::Waits(id)) = script.sessions.ask(script.now, key, PLAIN, &wanted, None) else { panic!("new") };
+        let Ok(RequestResult::Waits(id)) = script.sessions.request_locks(script.now, key, PLAIN, &wanted, None) else {
+            panic!("new")
+        };
         script.apply_effects();
-        let asked = script.sessions.ask(script.now, key, PLAIN, &wanted, Some(id));
-        assert_matches!(asked, Ok(Asked::Held(held)) if held[0].token == token);
+        let asked = script.sessions.request_locks(script.now, key, PLAIN, &wanted, Some(id));
+        assert_matches!(asked, Ok(RequestResult::Held(held)) if held[0].token == token);
         script.advance(LEASE / 4);
     }
     assert_eq!(script.held.len(), 2);

@@ -21,7 +21,7 @@ struct Guard {
     item: Item,
     kind: GrantKind,
     token: u64,
-    valid: Rc<Cell<Duration>>,
+    valid_for: Rc<Cell<Duration>>,
 }
 
 impl Grant for Guard {
@@ -42,7 +42,7 @@ impl Grant for Guard {
     }
 
     fn valid_for(&self) -> Duration {
-        self.valid.get()
+        self.valid_for.get()
     }
 }
 
@@ -80,8 +80,8 @@ impl Script {
         self.sessions.open(self.now, SessionKey(key), new).expect("there is room")
     }
 
-    fn ask(&mut self, key: SessionKey, names: &[&str], earlier: Option<WaitId>) -> Result<Asked, Refusal> {
-        let asked = self.sessions.ask(self.now, key, PLAIN, &wanted(names), earlier);
+    fn ask(&mut self, key: SessionKey, names: &[&str], earlier: Option<WaitId>) -> Result<RequestResult, Refusal> {
+        let asked = self.sessions.request_locks(self.now, key, PLAIN, &wanted(names), earlier);
         self.apply_effects();
         asked
     }
@@ -90,11 +90,11 @@ impl Script {
     /// second one follows. Panics if another session holds the lock.
     fn take(&mut self, key: SessionKey, lock: &str) -> u64 {
         let earlier = match self.ask(key, &[lock], None) {
-            Ok(Asked::Waits(id)) => Some(id),
+            Ok(RequestResult::Waits(id)) => Some(id),
             _ => None,
         };
         match self.ask(key, &[lock], earlier) {
-            Ok(Asked::Held(held)) => held[0].token,
+            Ok(RequestResult::Held(held)) => held[0].token,
             other => panic!("{lock}: {other:?}"),
         }
     }
@@ -105,7 +105,7 @@ impl Script {
             for effect in self.sessions.take_effects() {
                 match effect {
                     Effect::Acquire(id, wanted) => self.acquiring.push((id, wanted)),
-                    Effect::Over(id) => self.acquiring.retain(|(other, _)| *other != id),
+                    Effect::EndWait(id) => self.acquiring.retain(|(other, _)| *other != id),
                     Effect::Release(guard) => self.held.retain(|held| held.token != guard.token),
                     Effect::Open(..) => {}
                     Effect::End(key, ending, grants) => {
@@ -123,7 +123,7 @@ impl Script {
             let grant = |item| {
                 self.token += 1;
                 let valid = Rc::new(Cell::new(Duration::from_secs(13)));
-                Guard { item, kind: kind.clone(), token: self.token, valid }
+                Guard { item, kind: kind.clone(), token: self.token, valid_for: valid }
             };
             let guards: Vec<Guard> = items.into_iter().map(grant).collect();
             self.held.extend(guards.iter().cloned());
@@ -135,11 +135,11 @@ impl Script {
     fn try_acquire(&mut self, key: SessionKey, sent: Sent) -> Option<HeldLock> {
         let mut earlier = None;
         for _ in 0..2 {
-            let asked = self.sessions.ask(self.now, key, sent, &wanted(&["a"]), earlier);
+            let asked = self.sessions.request_locks(self.now, key, sent, &wanted(&["a"]), earlier);
             self.apply_effects();
             match asked {
-                Ok(Asked::Held(mut held)) => return held.pop(),
-                Ok(Asked::Waits(id)) => earlier = Some(id),
+                Ok(RequestResult::Held(mut held)) => return held.pop(),
+                Ok(RequestResult::Waits(id)) => earlier = Some(id),
                 Err(_) => return None,
             }
         }
@@ -166,7 +166,7 @@ impl Script {
 
     fn lose(&self, token: u64) {
         for held in self.held.iter().filter(|held| held.token == token) {
-            held.valid.set(Duration::ZERO);
+            held.valid_for.set(Duration::ZERO);
         }
     }
 }
@@ -192,11 +192,11 @@ fn a_lock_passes_from_one_session_to_the_next_and_never_belongs_to_two() {
     let one = script.open(1);
     let other = script.open(2);
     let token = script.take(one, "a");
-    let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
-    assert_eq!(script.ask(other, &["a"], Some(id)), Ok(Asked::Waits(id)));
+    let Ok(RequestResult::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
+    assert_eq!(script.ask(other, &["a"], Some(id)), Ok(RequestResult::Waits(id)));
     assert_eq!(script.sessions.release(script.now, one, PLAIN, &[name("a")]), Ok(vec![]));
     script.apply_effects();
-    let Ok(Asked::Held(held)) = script.ask(other, &["a"], Some(id)) else { panic!("it is free") };
+    let Ok(RequestResult::Held(held)) = script.ask(other, &["a"], Some(id)) else { panic!("it is free") };
     assert!(held[0].token > token);
     assert_eq!(script.sessions.release(script.now, one, PLAIN, &[name("a")]), Ok(vec![]), "a repeated release");
     script.apply_effects();
@@ -221,7 +221,7 @@ fn a_session_does_not_end_while_its_request_waits() {
     let one = script.open(1);
     let other = script.open(2);
     script.take(one, "a");
-    let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
+    let Ok(RequestResult::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     for _ in 0..3 {
         script.advance(LEASE / 2);
         script.sessions.renew(script.now, one, PLAIN).expect("it lives");
@@ -236,10 +236,10 @@ fn a_place_in_the_queue_is_kept_for_a_while_and_then_given_up() {
     let one = script.open(1);
     let other = script.open(2);
     script.take(one, "a");
-    let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
+    let Ok(RequestResult::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     script.sessions.leave(script.now, id, true);
     script.advance(QUEUE_PLACE_TTL / 2);
-    assert_eq!(script.ask(other, &["a"], None), Ok(Asked::Waits(id)), "the same place");
+    assert_eq!(script.ask(other, &["a"], None), Ok(RequestResult::Waits(id)), "the same place");
     script.sessions.leave(script.now, id, true);
     script.sessions.close(script.now, one, PLAIN).expect("it lives");
     script.apply_effects();
@@ -249,7 +249,7 @@ fn a_place_in_the_queue_is_kept_for_a_while_and_then_given_up() {
 
     script.take(other, "a");
     let one = script.open(3);
-    let Ok(Asked::Waits(id)) = script.ask(one, &["a"], None) else { panic!("it is in use") };
+    let Ok(RequestResult::Waits(id)) = script.ask(one, &["a"], None) else { panic!("it is in use") };
     script.sessions.leave(script.now, id, false);
     script.apply_effects();
     assert!(script.acquiring.is_empty(), "a request that does not wait keeps no place");
@@ -288,12 +288,13 @@ fn a_session_that_holds_one_lock_of_a_set_must_release_it_first() {
     assert!(reason.contains("already holds 'a'"), "{reason}");
     let kind = GrantKind::Lock { mode: Mode::Exclusive, value: LockValue::new("10.0.0.7").ok() };
     let with_value = Wanted { kind, ..wanted(&["a"]) };
-    let Err(Refusal::Conflict(reason)) = script.sessions.ask(script.now, key, PLAIN, &with_value, None) else {
+    let Err(Refusal::Conflict(reason)) = script.sessions.request_locks(script.now, key, PLAIN, &with_value, None)
+    else {
         panic!("it is held without a value")
     };
     assert!(reason.contains("a different value"), "{reason}");
     let other = script.open(2);
-    assert_matches!(script.ask(other, &["a"], None), Ok(Asked::Waits(_)));
+    assert_matches!(script.ask(other, &["a"], None), Ok(RequestResult::Waits(_)));
     let Err(Refusal::Conflict(reason)) = script.ask(other, &["a", "b"], None) else { panic!("it would block") };
     assert!(reason.contains("waiting for 'a'"), "{reason}");
 }
@@ -321,12 +322,12 @@ fn a_repeated_open_or_close_has_the_same_result() {
 fn a_grant_for_a_session_that_has_ended_is_given_back() {
     let mut script = Script::new();
     let key = script.open(1);
-    let asked = script.sessions.ask(script.now, key, PLAIN, &wanted(&["a"]), None);
-    let Ok(Asked::Waits(id)) = asked else { panic!("the cluster has not answered") };
+    let asked = script.sessions.request_locks(script.now, key, PLAIN, &wanted(&["a"]), None);
+    let Ok(RequestResult::Waits(id)) = asked else { panic!("the cluster has not answered") };
     script.sessions.close(script.now, key, PLAIN).expect("it lives");
     script.apply_effects();
     let valid = Rc::new(Cell::new(LEASE));
-    let guard = Guard { item: name("a"), kind: wanted(&[]).kind, token: 7, valid };
+    let guard = Guard { item: name("a"), kind: wanted(&[]).kind, token: 7, valid_for: valid };
     script.sessions.on_acquired(id, Ok(vec![guard.clone()]));
     assert_eq!(script.sessions.take_effects(), [Effect::Release(guard)]);
 }

@@ -69,7 +69,7 @@ where
             let Poll::Ready(message) = transport.poll_next_unpin(context)? else { break };
             match message {
                 // Like tarpc, ignore a call whose id is already in use.
-                Some(ClientMessage::Request(request)) if calls.under_way.contains_key(&request.id) => {}
+                Some(ClientMessage::Request(request)) if calls.in_flight.contains_key(&request.id) => {}
                 Some(ClientMessage::Request(request)) => {
                     let class = if (long_polls.includes)(&request.message) { Class::LongPoll } else { Class::Other };
                     if *calls.free_slots(class) == 0 {
@@ -97,7 +97,7 @@ where
             }
         }
 
-        let is_done = !is_open && calls.under_way.is_empty();
+        let is_done = !is_open && calls.in_flight.is_empty();
         if is_done { Poll::Ready(Ok(())) } else { Poll::Pending }
     })
     .await
@@ -111,14 +111,14 @@ fn throttled<Out>(request_id: u64) -> Response<Out> {
 /// The calls of a connection that are under way.
 struct Calls<F, Out, Kept> {
     /// Keyed by call id.
-    under_way: BTreeMap<u64, InFlightCall>,
+    in_flight: BTreeMap<u64, InFlightCall>,
     /// How many more calls of each class may start.
     room_for_long_polls: usize,
     room_for_others: usize,
     running: FuturesUnordered<Abortable<F>>,
     responses: Arc<Responses<Out>>,
     /// Number of calls that have arrived.
-    arrivals: u64,
+    arrival_count: u64,
     /// Results that are waiting for room in the transport.
     answers: VecDeque<(Response<Out>, Option<Kept>)>,
     /// Fires at or before the earliest deadline. It is not reset when a call finishes.
@@ -143,12 +143,12 @@ struct InFlightCall {
 impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out, Kept> {
     fn new(long_polls_max: usize) -> Self {
         Calls {
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             room_for_long_polls: long_polls_max,
             room_for_others: CALLS_MAX,
             running: FuturesUnordered::new(),
             responses: Arc::default(),
-            arrivals: 0,
+            arrival_count: 0,
             answers: VecDeque::new(),
             timer: None,
         }
@@ -167,13 +167,13 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
     }
 
     fn add(&mut self, id: u64, class: Class, deadline: Instant, start: impl FnOnce(Arrival<'_, Out>) -> Option<F>) {
-        self.arrivals += 1;
-        let handle = start(Arrival::new(&self.responses, CallKey { id, number: self.arrivals })).map(|work| {
+        self.arrival_count += 1;
+        let handle = start(Arrival::new(&self.responses, CallKey { id, number: self.arrival_count })).map(|work| {
             let (handle, registration) = AbortHandle::new_pair();
             self.running.push(Abortable::new(work, registration));
             handle
         });
-        self.under_way.insert(id, InFlightCall { class, number: self.arrivals, deadline, handle });
+        self.in_flight.insert(id, InFlightCall { class, number: self.arrival_count, deadline, handle });
         *self.free_slots(class) -= 1;
         if self.timer.as_ref().is_none_or(|timer| deadline < timer.deadline().into_std()) {
             self.timer = Some(timer(deadline));
@@ -181,7 +181,7 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
     }
 
     fn remove(&mut self, id: u64) -> Option<InFlightCall> {
-        let call = self.under_way.remove(&id)?;
+        let call = self.in_flight.remove(&id)?;
         *self.free_slots(call.class) += 1;
         Some(call)
     }
@@ -205,7 +205,7 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
         }
         self.responses.take(context, |CallKey { id, number }, answer| {
             // A `Responder` can respond after its call was cancelled.
-            if self.under_way.get(&id).is_some_and(|call| call.number == number) {
+            if self.in_flight.get(&id).is_some_and(|call| call.number == number) {
                 self.answers.push_back((Response { request_id: id, message: Ok(answer) }, None));
             }
         });
@@ -220,11 +220,11 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
                 return;
             }
             let passed = current.deadline().into_std();
-            let late = self.under_way.iter().filter(|(_, call)| call.deadline <= passed).map(|(id, _)| *id);
+            let late = self.in_flight.iter().filter(|(_, call)| call.deadline <= passed).map(|(id, _)| *id);
             for id in late.collect::<Vec<_>>() {
                 self.cancel(id);
             }
-            self.timer = self.under_way.values().map(|call| call.deadline).min().map(timer);
+            self.timer = self.in_flight.values().map(|call| call.deadline).min().map(timer);
         }
     }
 

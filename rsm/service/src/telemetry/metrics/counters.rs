@@ -120,16 +120,16 @@ impl ConnectionCounters {
 }
 
 /// Counts a connection as open until this value is dropped.
-pub(crate) struct Connected(Arc<ConnectionCounters>, Peer);
+pub(crate) struct ConnectionGuard(Arc<ConnectionCounters>, Peer);
 
-impl Connected {
+impl ConnectionGuard {
     pub(crate) fn new(counters: &Arc<ConnectionCounters>, peer: Peer) -> Self {
         counters.connections.add(peer as usize, 1);
-        Connected(Arc::clone(counters), peer)
+        ConnectionGuard(Arc::clone(counters), peer)
     }
 }
 
-impl Drop for Connected {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.subtract(self.1 as usize);
     }
@@ -142,8 +142,8 @@ mod tests {
     #[test]
     fn open_connections_are_counted_until_they_close() {
         let counters = Arc::new(ConnectionCounters::default());
-        let first = Connected::new(&counters, Peer::Client);
-        let second = Connected::new(&counters, Peer::Client);
+        let first = ConnectionGuard::new(&counters, Peer::Client);
+        let second = ConnectionGuard::new(&counters, Peer::Client);
         assert_eq!(counters.connections.iter().collect::<Vec<_>>(), [("member", 0), ("client", 2), ("forwarded", 0)]);
         drop((first, second));
         assert!(counters.connections.iter().all(|(_, count)| count == 0));

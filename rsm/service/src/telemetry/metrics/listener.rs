@@ -18,7 +18,7 @@ const LIMITS: Limits = Limits {
     head_timeout: Duration::from_secs(5),
     // A Prometheus request is a few hundred bytes long.
     head_max_bytes: 8 << 10,
-    unread_max: Duration::from_secs(5),
+    write_stall_timeout: Duration::from_secs(5),
     // Connections that are constantly in use must not lock others out.
     lifetime: Some(Duration::from_secs(60)),
     half_close: true,

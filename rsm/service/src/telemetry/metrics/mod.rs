@@ -16,8 +16,8 @@ mod families;
 mod listener;
 mod report;
 
-pub(crate) use counters::{Connected, Peer};
 pub use counters::{ConnectionCounters, Labelled, TurnedAway};
+pub(crate) use counters::{ConnectionGuard, Peer};
 pub(crate) use listener::serve_requests;
 pub use report::Families;
 pub(crate) use report::{Probe, SILENT_MAX, status_text};

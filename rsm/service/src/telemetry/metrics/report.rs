@@ -47,7 +47,7 @@ pub(crate) struct Probe<F> {
     pub(crate) cluster: String,
     pub(crate) counters: Arc<ConnectionCounters>,
     pub(crate) watch: Arc<MemberWatch>,
-    pub(crate) started: SystemTime,
+    pub(crate) started_at: SystemTime,
     pub(crate) tls: Option<Tls>,
     /// Empty until the store is open.
     pub(crate) handle: OnceLock<Handle>,
@@ -82,7 +82,7 @@ impl<F: Families> Probe<F> {
         if let Some(tls) = &self.tls {
             expiry::check(tls)?;
         }
-        self.watch.unlinked().map_or(Ok(()), Err)?;
+        self.watch.unlinked_warning().map_or(Ok(()), Err)?;
         let status = handle.status();
         match &status.waits_for {
             Some(reason) => Err(reason.clone()),
@@ -98,11 +98,11 @@ impl<F: Families> Probe<F> {
     pub(crate) async fn metrics(&self) -> String {
         let mut page = Page::new(self.prefix);
         let handle = self.handle.get();
-        self.process(&mut page, handle.map_or("", Handle::durability));
+        self.report_process(&mut page, handle.map_or("", Handle::durability));
         match handle {
             Some(handle) => {
-                self.replica(&mut page, handle);
-                medium(&mut page, handle);
+                self.report_replica(&mut page, handle);
+                report_medium(&mut page, handle);
             }
             None => page.value(&SERVING, 0),
         }
@@ -113,13 +113,13 @@ impl<F: Families> Probe<F> {
         page.text()
     }
 
-    fn process(&self, page: &mut Page, medium: &str) {
+    fn report_process(&self, page: &mut Page, medium: &str) {
         let version = env!("CARGO_PKG_VERSION");
         let member = self.member.to_string();
         let own = [("version", version), ("member", member.as_str()), ("cluster", &self.cluster)];
-        page.facts(&INFO, &[&own[..], &[("durability", self.watch.mode()), ("medium", medium)]].concat());
+        page.info(&INFO, &[&own[..], &[("durability", self.watch.mode()), ("medium", medium)]].concat());
         let seconds = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-        page.value(&START, seconds(self.started));
+        page.value(&START, seconds(self.started_at));
         page.value(&READY, u8::from(self.readiness().is_ok()));
         let limits =
             self.tls.iter().map(Tls::validity).flat_map(|valid| [("start", *valid.start()), ("end", *valid.end())]);
@@ -130,7 +130,7 @@ impl<F: Families> Probe<F> {
         page.value(&LINES_DROPPED, daemon::output::dropped_lines());
     }
 
-    fn replica(&self, page: &mut Page, handle: &Handle) {
+    fn report_replica(&self, page: &mut Page, handle: &Handle) {
         let status = handle.status();
         let statistics = handle.statistics();
         let role = own_role(&status);
@@ -142,26 +142,26 @@ impl<F: Families> Probe<F> {
             status.view.iter().map(|view| (format!("{:032x}", view.cluster.0), 1)),
         );
         page.value(&LOST_COMMITS, u8::from(handle.lost_commit().is_some()));
-        page.value(&STORE_UNLINKED, u8::from(self.watch.unlinked().is_some()));
+        page.value(&STORE_UNLINKED, u8::from(self.watch.unlinked_warning().is_some()));
         let clocks = handle.compare_clocks().into_iter().flat_map(|clocks| clocks.differences_us);
         page.labelled(&CLOCK_DIFFERENCE, "member", clocks.map(|(member, us)| (member, us as f64 / 1e6)));
         page.value(&VIEW, view_number(&status));
         page.value(&VIEW_CHANGES, statistics.views);
         page.value(&ELECTION_TIMEOUT, handle.election_timeout().as_secs_f64());
-        page.labelled(&MEMBERS, "standing", members(handle, &status, &self.watch));
+        page.labelled(&MEMBERS, "standing", member_counts(handle, &status, &self.watch));
         page.value(&LAST_OP, status.last.op);
         page.value(&COMMIT_OP, status.commit_op);
         page.value(&APPLIED_OP, status.executed_op);
         let lag = status.acknowledged.iter().map(|(member, op)| (member, status.last.op.saturating_sub(*op)));
         page.labelled(&LAG, "member", lag);
         page.value(&MESSAGES_DROPPED, statistics.dropped_messages);
-        page.value(&MEMBERS_BROKEN, statistics.broken_peers);
+        page.value(&MEMBERS_BROKEN, statistics.peer_protocol_errors);
         page.value(&LOG, status.log_bytes);
         page.value(&LOG_ROOM, status.log_capacity_bytes);
     }
 }
 
-fn medium(page: &mut Page, handle: &Handle) {
+fn report_medium(page: &mut Page, handle: &Handle) {
     let rsm::Statistics { store, snapshots, .. } = handle.statistics();
     page.value(&LOG_WRITTEN, store.appended_bytes);
     let classes = store.flush_histogram;
@@ -195,7 +195,7 @@ fn view_number(status: &Status) -> u64 {
 }
 
 /// Counts the view's members: the unreachable ones, and the others by their state in the view.
-fn members(handle: &Handle, status: &Status, watch: &MemberWatch) -> [(&'static str, usize); 4] {
+fn member_counts(handle: &Handle, status: &Status, watch: &MemberWatch) -> [(&'static str, usize); 4] {
     let unreachable = watch.unreachable(handle, status);
     let slots = || status.view.iter().flat_map(|view| &view.slots).filter(|slot| !unreachable.contains(&slot.member));
     let count = |state| slots().filter(|slot| slot.state == state).count();

@@ -65,7 +65,7 @@ fn s10_no_cluster_is_created_if_configurations_differ() {
     let mut script = Script::new(3, None);
     script.start(1);
     script.start(2);
-    script.settings.founding.name = "another".into();
+    script.settings.bootstrap.name = "another".into();
     script.start(3);
     script.run(3000);
     assert_eq!(script.primary(), None);
@@ -139,13 +139,13 @@ fn s10_a_store_of_another_cluster_is_refused() {
     let mut script = Script::serving(3, None);
     script.run(100);
     script.kill(2);
-    let bootstrap = script.settings.founding.clone();
-    script.settings.founding.name = "another".into();
+    let bootstrap = script.settings.bootstrap.clone();
+    script.settings.bootstrap.name = "another".into();
     assert!(script.try_start(2).expect_err("refused").contains("different cluster, not 'another'"));
-    script.settings.founding = bootstrap.clone();
-    script.settings.founding.members[1].2 = Kind::Witness;
+    script.settings.bootstrap = bootstrap.clone();
+    script.settings.bootstrap.members[1].2 = Kind::Witness;
     assert!(script.try_start(2).expect_err("refused").contains("but is configured as a witness"));
-    script.settings.founding = bootstrap;
-    script.settings.founding.members.pop();
+    script.settings.bootstrap = bootstrap;
+    script.settings.bootstrap.members.pop();
     script.try_start(2).expect("the view decides who is a member, not the configured list");
 }

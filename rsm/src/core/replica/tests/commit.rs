@@ -88,9 +88,9 @@ fn old_branch_is_acked_or_executed(mutant: Option<Mutant>) -> (bool, bool) {
     script.run_until("members 1 and 3 serve without member 2", |script| script.primary().is_some());
     script.commit("z");
     script.heal();
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     script.run(200);
-    let acknowledged = script.heard.take().unwrap_or_default().iter().any(|(from, _, message)| {
+    let acknowledged = script.recorded_messages.take().unwrap_or_default().iter().any(|(from, _, message)| {
         matches!(message, Message::Ack { view, verified, .. } if *from == 2 && *view > 1 && *verified == stale)
     });
     (acknowledged, !script.faults.is_empty() || script.journal(2) != ["base", "z"])

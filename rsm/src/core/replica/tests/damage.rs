@@ -13,9 +13,9 @@ fn lost(member: u64, incarnation: u128, after: Viewstamp, upto: Option<Viewstamp
 
 /// A member's answer: the ops of the entries that it supplies, and whether it is serving.
 fn answer_from(script: &mut Script, by: u64, input: Input) -> (Viewstamp, Vec<u64>, bool) {
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     script.step(by, input);
-    let heard = script.heard.take().expect("it was listened for");
+    let heard = script.recorded_messages.take().expect("it was listened for");
     let answers = heard.into_iter().filter_map(|(_, _, message)| match message {
         Message::Kept { previous, entries, serves, .. } => {
             Some((previous, entries.iter().map(|entry| entry.viewstamp.op).collect(), serves))

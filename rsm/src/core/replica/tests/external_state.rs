@@ -53,7 +53,7 @@ fn a_member_whose_state_is_ahead_of_its_log_is_not_treated_as_diverged() {
     }
     script.start(3);
     *machine(&mut script, 3) = machine(&mut script, 1).clone();
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     // The member acknowledges, but gets no entries.
     script.lose(|_, to, message| to == 3 && matches!(message, Message::Append { entries, .. } if !entries.is_empty()));
     script.run(1000);
@@ -64,7 +64,7 @@ fn a_member_whose_state_is_ahead_of_its_log_is_not_treated_as_diverged() {
     let is_unwanted = |(.., message): &(u64, u64, Message)| {
         matches!(message, Message::SnapshotOffer { .. } | Message::Diverged { .. })
     };
-    assert!(!script.heard.iter().flatten().any(is_unwanted), "the log has all entries");
+    assert!(!script.recorded_messages.iter().flatten().any(is_unwanted), "the log has all entries");
 }
 
 #[test]

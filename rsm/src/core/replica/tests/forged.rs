@@ -17,7 +17,7 @@ fn record_traffic(seed: u64) -> (Script, Vec<Message>) {
     let kinds = [Kind::Replica, Kind::Replica, if seed.is_multiple_of(4) { Kind::Witness } else { Kind::Replica }];
     let mut script = Script::of(&kinds, None);
     script.settings.snapshot_every_bytes = 300;
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     let mut script = script.started();
     for word in ["a", "b", "c", "d", "e", "f"] {
         script.commit(word);
@@ -27,7 +27,7 @@ fn record_traffic(seed: u64) -> (Script, Vec<Message>) {
     script.commit("g");
     script.start(2);
     script.run(500);
-    let heard = script.heard.take().expect("it was listened to");
+    let heard = script.recorded_messages.take().expect("it was listened to");
     (script, heard.into_iter().map(|(_, _, message)| message).collect())
 }
 

@@ -143,12 +143,12 @@ fn s4_a_new_primary_that_is_far_behind_installs_a_snapshot_first() {
 fn a_member_that_acknowledges_nothing_is_sent_only_one_window_of_entries() {
     let mut script = Script::serving(3, None);
     script.lose(|from, to, message| from == 3 && to == 1 && matches!(message, Message::Ack { .. }));
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     for number in 0..200 {
         script.submit(1, &number.to_string());
         script.deliver(); // no time passes, so nothing is repeated
     }
-    let heard = script.heard.take().unwrap_or_default();
+    let heard = script.recorded_messages.take().unwrap_or_default();
     let to_3 = |to: u64, message: &Message| to == 3 && matches!(message, Message::Append { .. });
     let sent = heard.iter().filter(|(_, to, message)| to_3(*to, message)).count();
     assert!((1..=2 * crate::core::limits::WINDOW_ENTRIES).contains(&sent), "{sent} messages");

@@ -103,12 +103,12 @@ fn s14_a_new_store_without_a_mirror_is_not_ready() {
     assert!(syncing(&script), "it does not count without a mirror");
     script.isolate(3);
     let is_ready = |script: &mut Script| {
-        script.heard = Some(Vec::new());
+        script.recorded_messages = Some(Vec::new());
         let from = Identity { member: MemberId(2), incarnation: Incarnation(2) };
         let view = script.view(3);
         let message = Message::PreVote { view: view.number };
         script.step(3, Input::Message { cluster: view.cluster, from, message });
-        let heard = script.heard.take().expect("it was listened for");
+        let heard = script.recorded_messages.take().expect("it was listened for");
         let answers = heard.into_iter().filter_map(|(_, _, message)| match message {
             Message::PreVoteAnswer { ready, .. } => Some(ready),
             _ => None,

@@ -59,13 +59,13 @@ fn late_mismatches_do_not_make_the_primary_send_entries_again() {
     let view = script.view(1);
     let refused = script.members[&3].stored();
     let from = Identity { member: MemberId(3), incarnation: Incarnation(3) };
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     for _ in 0..5 {
         let message = Message::Mismatch { view: view.number, refused, have: Viewstamp::default() };
         script.step(1, Input::Message { cluster: view.cluster, from, message });
         script.run(200);
     }
-    let heard = script.heard.take().expect("it was listened for");
+    let heard = script.recorded_messages.take().expect("it was listened for");
     assert!(!heard.iter().any(|(_, _, message)| matches!(message, Message::Append { .. })), "{heard:?}");
 }
 

@@ -65,7 +65,7 @@ fn with_lagging_member() -> (Script, Vec<Viewstamp>) {
     for id in [1, 2] {
         assert!(first_op(&script, id) > 10 && !script.needs_skipped(id), "member {id} has skipped entries");
     }
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     (script, log)
 }
 
@@ -74,7 +74,7 @@ fn first_op(script: &Script, id: u64) -> u64 {
 }
 
 fn was_sent(script: &Script, is_it: impl Fn(&Message) -> bool) -> bool {
-    script.heard.iter().flatten().any(|(_, _, message)| is_it(message))
+    script.recorded_messages.iter().flatten().any(|(_, _, message)| is_it(message))
 }
 
 fn was_snapshot_offered(script: &Script) -> bool {

@@ -198,19 +198,19 @@ pub(super) struct Script {
     pub(super) members: BTreeMap<u64, Replica<Journal>>,
     media: BTreeMap<u64, Medium>,
     /// Messages with their arrival time, sender, cluster and receiver.
-    flight: VecDeque<(Micros, Identity, ClusterId, u64, Message)>,
+    in_flight: VecDeque<(Micros, Identity, ClusterId, u64, Message)>,
     /// Delay of each member's messages in µs, in both directions. A link uses the longer delay of its two ends.
     delays: BTreeMap<u64, Micros>,
     gated: BTreeMap<u64, Vec<crate::Send>>,
-    cut: BTreeSet<(u64, u64)>,
+    cut_links: BTreeSet<(u64, u64)>,
     /// Inputs queued for paused members.
-    piles: BTreeMap<u64, Vec<Input>>,
+    paused_inputs: BTreeMap<u64, Vec<Input>>,
     /// While this is set, no member gets its skipped entries.
     pub(super) are_reads_held: bool,
     /// Chooses messages that are lost, by sender, receiver and content.
-    loses: fn(u64, u64, &Message) -> bool,
+    should_drop: fn(u64, u64, &Message) -> bool,
     /// The messages that were sent, if the test records them: sender, receiver and content.
-    pub(super) heard: Option<Vec<(u64, u64, Message)>>,
+    pub(super) recorded_messages: Option<Vec<(u64, u64, Message)>>,
     /// The kinds of members that are not in the configuration.
     kinds: BTreeMap<u64, Kind>,
     pub(super) answers: BTreeMap<Tag, Result<Vec<u8>, Rejection>>,
@@ -240,7 +240,7 @@ impl Script {
         Script {
             now: 1_000_000,
             settings: Settings {
-                founding: bootstrap,
+                bootstrap,
                 address: String::new(),
                 timing: Timing::default(),
                 snapshot_every_bytes: 1 << 20,
@@ -248,14 +248,14 @@ impl Script {
             },
             members: BTreeMap::new(),
             media: (1..=count).map(|id| (id, Medium::new(id, u128::from(id)))).collect(),
-            flight: VecDeque::new(),
+            in_flight: VecDeque::new(),
             delays: BTreeMap::new(),
             gated: BTreeMap::new(),
-            cut: BTreeSet::new(),
-            piles: BTreeMap::new(),
+            cut_links: BTreeSet::new(),
+            paused_inputs: BTreeMap::new(),
             are_reads_held: false,
-            loses: |_, _, _| false,
-            heard: None,
+            should_drop: |_, _, _| false,
+            recorded_messages: None,
             kinds: BTreeMap::new(),
             answers: BTreeMap::new(),
             changes: BTreeMap::new(),
@@ -288,7 +288,7 @@ impl Script {
 
     /// Drops these messages until [`Script::heal`].
     pub(super) fn lose(&mut self, loses: fn(u64, u64, &Message) -> bool) {
-        self.loses = loses;
+        self.should_drop = loses;
     }
 
     /// Asks a member for a change. The answer appears under the returned tag.
@@ -336,7 +336,7 @@ impl Script {
     pub(super) fn try_start(&mut self, id: u64) -> Result<(), String> {
         let mut settings = Settings { address: format!("m{id}"), ..self.settings.clone() };
         if let Some(kind) = self.kinds.get(&id) {
-            settings.founding.members.push((MemberId(id), format!("m{id}"), *kind));
+            settings.bootstrap.members.push((MemberId(id), format!("m{id}"), *kind));
         }
         let recovered = self.media.get_mut(&id).expect("a member of the script").open(settings.log_capacity_bytes);
         let seed = id + self.now;
@@ -423,26 +423,26 @@ impl Script {
 
     pub(super) fn isolate(&mut self, id: u64) {
         for other in self.media.keys() {
-            self.cut.insert((id, *other));
-            self.cut.insert((*other, id));
+            self.cut_links.insert((id, *other));
+            self.cut_links.insert((*other, id));
         }
     }
 
     pub(super) fn cut_link(&mut self, a: u64, b: u64) {
-        self.cut.extend([(a, b), (b, a)]);
+        self.cut_links.extend([(a, b), (b, a)]);
     }
 
     pub(super) fn cut_one_way(&mut self, from: u64, to: u64) {
-        self.cut.insert((from, to));
+        self.cut_links.insert((from, to));
     }
 
     pub(super) fn heal(&mut self) {
-        self.cut.clear();
-        self.loses = |_, _, _| false;
+        self.cut_links.clear();
+        self.should_drop = |_, _, _| false;
     }
 
     pub(super) fn step(&mut self, id: u64, input: Input) {
-        match self.piles.get_mut(&id) {
+        match self.paused_inputs.get_mut(&id) {
             Some(pile) => pile.push(input),
             None => self.step_all(id, vec![input]),
         }
@@ -455,18 +455,18 @@ impl Script {
         for input in inputs {
             replica.step(self.now, input, &mut out);
         }
-        replica.settle(self.now, &mut out);
+        replica.process_pending(self.now, &mut out);
         self.carry_out(id, out);
     }
 
     /// Pauses a member, queueing its inputs.
     pub(super) fn pause(&mut self, id: u64) {
-        self.piles.insert(id, Vec::new());
+        self.paused_inputs.insert(id, Vec::new());
     }
 
     /// Resumes a paused member, which handles all queued inputs at once.
     pub(super) fn resume(&mut self, id: u64) {
-        let pile = self.piles.remove(&id).expect("it is paused");
+        let pile = self.paused_inputs.remove(&id).expect("it is paused");
         self.step_all(id, pile);
     }
 
@@ -498,12 +498,12 @@ impl Script {
             .into_iter()
             .partition(|send: &crate::Send| send.after == 0 || send.after + offset <= medium.durable as u64);
         for crate::Send { to, message, .. } in go {
-            if let Some(heard) = &mut self.heard {
+            if let Some(heard) = &mut self.recorded_messages {
                 heard.push((id, to.0, message.clone()));
             }
             let arrival = self.now + self.delays.get(&id).max(self.delays.get(&to.0)).unwrap_or(&0);
-            let index = self.flight.partition_point(|(earlier, ..)| *earlier <= arrival);
-            self.flight.insert(index, (arrival, medium.identity, cluster, to.0, message));
+            let index = self.in_flight.partition_point(|(earlier, ..)| *earlier <= arrival);
+            self.in_flight.insert(index, (arrival, medium.identity, cluster, to.0, message));
         }
         self.gated.insert(id, stay);
     }
@@ -520,7 +520,7 @@ impl Script {
                 let no_room = medium.flush(count);
                 let token = count as u64 - self.offsets(id);
                 let told = no_room.into_iter().map(|viewstamp| Input::NoRoom { viewstamp });
-                told.chain([Input::Durable { token }]).for_each(|input| self.step(id, input));
+                told.chain([Input::Durable { record_number: token }]).for_each(|input| self.step(id, input));
             }
         }
     }
@@ -529,12 +529,12 @@ impl Script {
     pub(super) fn deliver(&mut self) {
         for _ in 0..100_000 {
             self.flush();
-            if self.flight.front().is_some_and(|(arrival, ..)| *arrival > self.now) {
+            if self.in_flight.front().is_some_and(|(arrival, ..)| *arrival > self.now) {
                 return;
             }
-            let Some((_, from, cluster, to, message)) = self.flight.pop_front() else { return };
-            let lost = (self.loses)(from.member.0, to, &message) || !self.media.contains_key(&to);
-            if !lost && !self.cut.contains(&(from.member.0, to)) && self.members.contains_key(&from.member.0) {
+            let Some((_, from, cluster, to, message)) = self.in_flight.pop_front() else { return };
+            let lost = (self.should_drop)(from.member.0, to, &message) || !self.media.contains_key(&to);
+            if !lost && !self.cut_links.contains(&(from.member.0, to)) && self.members.contains_key(&from.member.0) {
                 self.step(to, Input::Message { cluster, from, message });
             }
         }

@@ -158,7 +158,7 @@ fn a_failed_attempt_is_reported_once_with_the_next_timeout() {
     script.run(2000);
     let replica = script.members.get_mut(&2).expect("it runs");
     let attempt = replica.take_failed_attempt().expect("its proposal is overdue");
-    assert_eq!((attempt.setback, attempt.failures), (FailureCause::ProposalOverdue, 1));
+    assert_eq!((attempt.cause, attempt.failures), (FailureCause::ProposalOverdue, 1));
     assert!(attempt.timeout >= 1_500_000, "{attempt:?}");
     assert!(replica.take_failed_attempt().is_none());
 }
@@ -174,11 +174,11 @@ fn a_distant_member_gets_few_copies_of_each_piece_of_a_snapshot() {
     script.run(500);
     script.lose_store(3);
     script.slow_down(3, 0, 500);
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     script.start(3);
     let is_install = |record: &Record| matches!(record, Record::Install { .. });
     script.run_until("it has the snapshot", |script| script.records(3).iter().any(is_install));
-    let heard = script.heard.iter().flatten();
+    let heard = script.recorded_messages.iter().flatten();
     let offsets: Vec<u64> = heard
         .filter_map(|(.., message)| if let Message::Chunk { offset, .. } = message { Some(*offset) } else { None })
         .collect();

@@ -134,13 +134,13 @@ fn s7_a_syncing_member_with_the_barrier_in_a_snapshot_is_ready() {
     script.run_until("it has a snapshot", |script| script.members[&3].newest_snapshot().is_some());
     script.isolate(3);
     script.step(3, Input::Mirrored { upto: None });
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     let view = script.view(3);
     let from = Identity { member: MemberId(2), incarnation: Incarnation(2) };
     script.step(3, Input::Message { cluster: view.cluster, from, message: Message::PreVote { view: view.number } });
     let is_ready =
         |(_, _, message): &(u64, u64, Message)| matches!(message, Message::PreVoteAnswer { ready: true, .. });
-    assert!(script.heard.iter().flatten().any(is_ready));
+    assert!(script.recorded_messages.iter().flatten().any(is_ready));
 }
 
 #[test]
@@ -189,11 +189,11 @@ fn a_member_that_is_behind_gets_the_log_or_a_snapshot_whichever_is_shorter() {
     script.commit(&block("x"));
     script.run(500);
     assert!(!images(&script, 1).is_empty());
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     script.start(3);
     script.converge();
     let offers = |script: &Script| {
-        let heard = script.heard.iter().flatten();
+        let heard = script.recorded_messages.iter().flatten();
         heard.filter(|(.., message)| matches!(message, Message::SnapshotOffer { .. })).count()
     };
     assert_eq!(offers(&script), 0, "one block is less than a snapshot of three");
@@ -214,14 +214,14 @@ fn a_transfer_continues_with_another_member() {
     }
     let ends = |id| images(&script, id).last().map(|image| (image.viewstamp, image.digest()));
     assert_eq!(ends(1), ends(2), "both took it at the same op");
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     script.start(3);
     let offsets = |script: &Script| -> Vec<(u64, u64)> {
         let of = |(from, to, message): &(u64, u64, Message)| match message {
             Message::FetchChunk { offset, .. } if *from == 3 => Some((*to, *offset)),
             _ => None,
         };
-        script.heard.iter().flatten().filter_map(of).collect()
+        script.recorded_messages.iter().flatten().filter_map(of).collect()
     };
     script.lose(|from, to, message| {
         from == 1 && to == 3 && matches!(message, Message::Chunk { offset, .. } if *offset >= 512 << 10)
@@ -245,7 +245,7 @@ fn a_snapshot_that_is_being_fetched_is_kept_beside_a_newer_one() {
         script.commit(&block("x"));
     }
     script.run(500);
-    script.heard = Some(Vec::new());
+    script.recorded_messages = Some(Vec::new());
     script.start(3);
     script.lose(|_, to, message| to == 3 && matches!(message, Message::Chunk { offset, .. } if *offset > 0));
     script.run(300);
@@ -256,7 +256,7 @@ fn a_snapshot_that_is_being_fetched_is_kept_beside_a_newer_one() {
     assert_ne!(images(&script, 1).last().map(|image| image.viewstamp), before, "a newer one was taken");
     script.heal();
     script.converge();
-    let fetched = script.heard.iter().flatten().filter_map(|(from, _, message)| match message {
+    let fetched = script.recorded_messages.iter().flatten().filter_map(|(from, _, message)| match message {
         Message::FetchChunk { viewstamp, offset, .. } if *from == 3 && *offset > 0 => Some(*viewstamp),
         _ => None,
     });

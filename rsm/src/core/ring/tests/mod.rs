@@ -347,7 +347,7 @@ fn s14_no_answered_command_is_lost_when_hosts_lose_their_memory() {
             world.expect_service();
         }
         restored += world.restored;
-        renewed += world.renewed;
+        renewed += world.new_incarnations;
     }
     assert!(
         restored > short_or_long(20, 100) && renewed > short_or_long(5, 30),

@@ -30,11 +30,11 @@ pub(super) struct Script {
     now: Micros,
     view: View,
     members: BTreeMap<u64, RingMember>,
-    kept: BTreeMap<u64, PersistentState>,
+    persistent: BTreeMap<u64, PersistentState>,
     bounds: BTreeMap<u64, Option<Viewstamp>>,
     waiting: VecDeque<(u64, u64, RingMessage)>,
     /// Disconnected members.
-    apart: BTreeSet<u64>,
+    isolated: BTreeSet<u64>,
     delivered: usize,
 }
 
@@ -63,15 +63,15 @@ impl Script {
             now: 1_000_000,
             view,
             members: BTreeMap::new(),
-            kept: BTreeMap::new(),
+            persistent: BTreeMap::new(),
             bounds: BTreeMap::new(),
             waiting: VecDeque::new(),
-            apart: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             delivered: 0,
         };
         for id in 1..=count {
             script
-                .kept
+                .persistent
                 .insert(id, PersistentState { memory: MemoryId(100 * id), mirror: None, stored: Viewstamp::default() });
             script.start(id, false);
         }
@@ -82,7 +82,7 @@ impl Script {
     /// Starts a member's process. With `is_host`, its host was restarted too, so it has a new
     /// memory.
     pub(super) fn start(&mut self, id: u64, is_host: bool) {
-        let kept = self.kept.get_mut(&id).expect("a member");
+        let kept = self.persistent.get_mut(&id).expect("a member");
         if is_host {
             kept.memory.0 += 1;
         }
@@ -105,7 +105,7 @@ impl Script {
 
     /// The replica's log has grown, but the ring hears of it only with the next input.
     pub(super) fn store_without_notifying(&mut self, id: u64, stored: Viewstamp) {
-        self.kept.get_mut(&id).expect("a member").stored = stored;
+        self.persistent.get_mut(&id).expect("a member").stored = stored;
     }
 
     pub(super) fn store(&mut self, id: u64, stored: Viewstamp) {
@@ -140,16 +140,16 @@ impl Script {
     }
 
     pub(super) fn isolate(&mut self, apart: &[u64]) {
-        self.apart = apart.iter().copied().collect();
+        self.isolated = apart.iter().copied().collect();
     }
 
     pub(super) fn heal(&mut self) {
-        self.apart.clear();
+        self.isolated.clear();
     }
 
     /// Sends a ring that differs from the member's own.
     pub(super) fn send_ring(&mut self, from: u64, to: u64, ring: Ring) {
-        let PersistentState { memory, stored, .. } = self.kept[&from];
+        let PersistentState { memory, stored, .. } = self.persistent[&from];
         self.send_message(from, to, RingMessage { ring, memory, stored });
     }
 
@@ -197,11 +197,11 @@ impl Script {
     }
 
     fn deliver_message(&mut self, from: u64, to: u64, word: RingMessage) {
-        let is_cut = self.apart.contains(&from) != self.apart.contains(&to);
+        let is_cut = self.isolated.contains(&from) != self.isolated.contains(&to);
         let is_listed = self.view.slot(MemberId(from)).is_some();
         if self.members.contains_key(&to) && !is_cut && is_listed {
             self.delivered += 1;
-            let stored = self.kept[&to].stored;
+            let stored = self.persistent[&to].stored;
             self.step(to, |member, now, _, out| member.on_message(now, MemberId(from), word, stored, out));
         }
     }
@@ -221,8 +221,8 @@ impl Script {
         let Some(member) = self.members.get_mut(&id) else { return };
         let mut out = RingOutput::default();
         step(member, self.now, &self.view, &mut out);
-        let kept = self.kept.get_mut(&id).expect("a member");
-        if let Some(mirror) = out.guard {
+        let kept = self.persistent.get_mut(&id).expect("a member");
+        if let Some(mirror) = out.mirror {
             kept.mirror = mirror;
         }
         if let Some(bound) = out.bound {
@@ -273,7 +273,7 @@ impl Script {
     }
 
     pub(super) fn mirror(&self, id: u64) -> Option<Mirror> {
-        self.kept[&id].mirror
+        self.persistent[&id].mirror
     }
 
     pub(super) fn bound(&self, id: u64) -> Option<Viewstamp> {
@@ -281,7 +281,7 @@ impl Script {
     }
 
     pub(super) fn memory_of(&self, id: u64) -> Mirror {
-        Mirror { member: MemberId(id), memory: self.kept[&id].memory }
+        Mirror { member: MemberId(id), memory: self.persistent[&id].memory }
     }
 
     pub(super) fn ring(&self, id: u64) -> Ring {

@@ -62,12 +62,12 @@ struct Memory {
 struct Process {
     replica: Replica<CommandHistory>,
     ring: RingMember,
-    given: RecordNumber,
+    last_record: RecordNumber,
 }
 
 #[derive(Default)]
 struct Host {
-    life: Option<StableState>,
+    stable: Option<StableState>,
     memory: Option<Memory>,
     process: Option<Process>,
     starts_at: Micros,
@@ -80,18 +80,18 @@ pub(super) struct World {
     now: Micros,
     random: Pcg64Mcg,
     hosts: Vec<Host>,
-    flight: Vec<InFlightMessage>,
+    in_flight: Vec<InFlightMessage>,
     /// A disconnected member.
-    apart: Option<usize>,
+    isolated: Option<usize>,
     /// The command executed at each op, on any member.
-    ledger: BTreeMap<u64, Vec<u8>>,
+    executed_commands: BTreeMap<u64, Vec<u8>>,
     answered: u64,
     commands: u64,
     /// Number of members that were restored, and of those that started as a new incarnation.
     pub(super) restored: usize,
-    pub(super) renewed: usize,
+    pub(super) new_incarnations: usize,
     /// Whether a crash may interrupt the output of a step.
-    is_stormy: bool,
+    may_crash_mid_step: bool,
 }
 
 impl World {
@@ -100,14 +100,14 @@ impl World {
             now: 1_000_000,
             random: Pcg64Mcg::seed_from_u64(seed),
             hosts: (0..count).map(|_| Host::default()).collect(),
-            flight: Vec::new(),
-            apart: None,
-            ledger: BTreeMap::new(),
+            in_flight: Vec::new(),
+            isolated: None,
+            executed_commands: BTreeMap::new(),
             answered: 0,
             commands: 0,
             restored: 0,
-            renewed: 0,
-            is_stormy: false,
+            new_incarnations: 0,
+            may_crash_mid_step: false,
         }
     }
 
@@ -124,8 +124,8 @@ impl World {
                     self.ring_step(index, |process, now, out| process.ring.on_tick(now, out));
                 }
             }
-            let (due, later) = std::mem::take(&mut self.flight).into_iter().partition(|(at, ..)| *at <= self.now);
-            self.flight = later;
+            let (due, later) = std::mem::take(&mut self.in_flight).into_iter().partition(|(at, ..)| *at <= self.now);
+            self.in_flight = later;
             for flight in due {
                 self.deliver(flight);
             }
@@ -137,20 +137,20 @@ impl World {
 
     /// Randomly crashes processes and hosts, and disconnects members, for this long.
     pub(super) fn inject_faults_ms(&mut self, ms: u64) {
-        self.is_stormy = true;
+        self.may_crash_mid_step = true;
         for _ in 0..ms / 50 {
             self.run_ms(50);
             let index = self.random.random_range(0..self.hosts.len());
             match self.random.random_range(0..40) {
                 0..=1 => self.crash(index),
                 2..=3 => self.crash_hosts(),
-                4 => self.apart = Some(index),
-                5..=8 => self.apart = None,
+                4 => self.isolated = Some(index),
+                5..=8 => self.isolated = None,
                 _ => {}
             }
         }
-        self.is_stormy = false;
-        self.apart = None;
+        self.may_crash_mid_step = false;
+        self.isolated = None;
     }
 
     /// Checks that the cluster is serving and has all answered commands.
@@ -194,10 +194,10 @@ impl World {
     /// Some hosts lose their memory at the same time. A majority of in-sync members keeps its own
     /// memory or that of its mirror.
     fn crash_hosts(&mut self) {
-        let lives = self.hosts.iter().filter_map(|host| host.life.as_ref()?.control.config.as_ref());
+        let lives = self.hosts.iter().filter_map(|host| host.stable.as_ref()?.control.config.as_ref());
         let Some(view) = lives.map(|config| &config.last).max_by_key(|view| view.number).cloned() else { return };
         let is_listed = |index: usize| {
-            let life = self.hosts[index].life.as_ref();
+            let life = self.hosts[index].stable.as_ref();
             life.is_some_and(|life| view.is_in_sync(member(index), life.incarnation))
                 && self.hosts[index].memory.is_some()
         };
@@ -206,7 +206,7 @@ impl World {
         }
         let lost: Vec<bool> = self.hosts.iter().map(|_| self.random.random_ratio(2, 5)).collect();
         let keeps = |index: usize| {
-            let mirror = self.hosts[index].life.as_ref().and_then(|life| life.mirror);
+            let mirror = self.hosts[index].stable.as_ref().and_then(|life| life.mirror);
             let has = |mirror: Mirror| {
                 let host = (mirror.member.0 - 1) as usize;
                 !lost[host] && self.hosts[host].memory.as_ref().is_some_and(|memory| memory.id == mirror.memory)
@@ -223,7 +223,7 @@ impl World {
     }
 
     fn start(&mut self, index: usize) {
-        let before = self.hosts[index].life.clone();
+        let before = self.hosts[index].stable.clone();
         if let Some(life) = &before
             && self.hosts[index].memory.is_none()
             && let Some(mirror) = life.mirror
@@ -241,20 +241,20 @@ impl World {
                     let known = life.control.config.as_ref().map_or(0, |config| config.last.number);
                     let mut life = life.clone();
                     if view.number > known {
-                        life.control = Control { founding: None, config: Some(paxos::Durable::after(view)) };
+                        life.control = Control { bootstrap_view: None, config: Some(paxos::Durable::after(view)) };
                     }
-                    self.hosts[index].life = Some(life);
+                    self.hosts[index].stable = Some(life);
                     self.hosts[index].memory = Some(Memory { id: MemoryId(self.random.random()), snapshot, entries });
                 }
                 _ => {}
             }
         }
         if self.hosts[index].memory.is_none() {
-            self.renewed += usize::from(before.is_some());
+            self.new_incarnations += usize::from(before.is_some());
             let view = before.and_then(|life| life.control.config).map(|config| config.last);
-            let control = Control { founding: None, config: view.map(paxos::Durable::after) };
+            let control = Control { bootstrap_view: None, config: view.map(paxos::Durable::after) };
             let incarnation = Incarnation(self.random.random());
-            self.hosts[index].life = Some(StableState { incarnation, mirror: None, control });
+            self.hosts[index].stable = Some(StableState { incarnation, mirror: None, control });
             let id = MemoryId(self.random.random());
             self.hosts[index].memory = Some(Memory { id, snapshot: None, entries: Vec::new() });
         }
@@ -265,14 +265,14 @@ impl World {
         let members = (0..self.hosts.len()).map(|index| (member(index), String::new(), Kind::Replica)).collect();
         let timing = Timing::default();
         let settings = Settings {
-            founding: Bootstrap { name: "ring".into(), members, mode: "ring".into() },
+            bootstrap: Bootstrap { name: "ring".into(), members, mode: "ring".into() },
             address: String::new(),
             timing,
             snapshot_every_bytes: 8 << 10,
             log_capacity_bytes: 1 << 20,
         };
         let host = &self.hosts[index];
-        let (Some(life), Some(memory)) = (host.life.clone(), host.memory.clone()) else { panic!("it has both") };
+        let (Some(life), Some(memory)) = (host.stable.clone(), host.memory.clone()) else { panic!("it has both") };
         let identity = Identity { member: member(index), incarnation: life.incarnation };
         let Memory { id, snapshot, entries } = memory;
         let recovered =
@@ -282,7 +282,7 @@ impl World {
             Replica::new(settings, recovered, CommandHistory::default(), seed, self.now).expect("it fits");
         let ring = RingMember::new(identity, id, life.mirror, replica.stored(), timing);
         replica.step(self.now, Input::Mirrored { upto: ring.first_bound() }, &mut Output::default());
-        self.hosts[index].process = Some(Process { replica, ring, given: 0 });
+        self.hosts[index].process = Some(Process { replica, ring, last_record: 0 });
         self.step(index, |_, _, _| {});
     }
 
@@ -329,13 +329,13 @@ impl World {
     /// Carries out the output until nothing is left. Returns without the process if it crashes.
     fn finish(&mut self, index: usize, mut process: Process, mut out: Output) {
         loop {
-            process.replica.settle(self.now, &mut out);
-            let given = process.given;
+            process.replica.process_pending(self.now, &mut out);
+            let given = process.last_record;
             if self.carry_out(index, &mut process, std::mem::take(&mut out)).is_none() {
                 return self.dies(index);
             }
-            if process.given > given {
-                process.replica.step(self.now, Input::Durable { token: process.given }, &mut out);
+            if process.last_record > given {
+                process.replica.step(self.now, Input::Durable { record_number: process.last_record }, &mut out);
                 continue;
             }
             let mut ring = RingOutput::default();
@@ -359,19 +359,19 @@ impl World {
 
     /// Whether a crash happens now.
     fn should_crash(&mut self) -> bool {
-        self.is_stormy && self.random.random_ratio(1, 20_000)
+        self.may_crash_mid_step && self.random.random_ratio(1, 20_000)
     }
 
     fn carry_out(&mut self, index: usize, process: &mut Process, out: Output) -> Option<()> {
         assert_eq!(out.fault, None, "member {}", index + 1);
-        let durable = process.given;
+        let durable = process.last_record;
         let (now, held): (Vec<_>, Vec<_>) = out.send.into_iter().partition(|send| send.after <= durable);
         now.into_iter().try_for_each(|send| self.send(index, process, send))?;
         for record in out.persist {
             if self.should_crash() {
                 return None;
             }
-            process.given += 1;
+            process.last_record += 1;
             self.hosts[index].persist(record);
         }
         held.into_iter().try_for_each(|send| self.send(index, process, send))?;
@@ -390,8 +390,8 @@ impl World {
         ring: RingOutput,
         out: &mut Output,
     ) -> Option<bool> {
-        let RingOutput { guard: mirror, bound, send } = ring;
-        if let (Some(mirror), Some(life)) = (mirror, &mut self.hosts[index].life) {
+        let RingOutput { mirror, bound, send } = ring;
+        if let (Some(mirror), Some(life)) = (mirror, &mut self.hosts[index].stable) {
             life.mirror = mirror;
         }
         for (to, word) in send {
@@ -408,15 +408,15 @@ impl World {
             return None;
         }
         let to = (send.to.0 - 1) as usize;
-        let is_cut = self.apart.is_some_and(|apart| (apart == from) != (apart == to));
-        if is_cut || (self.is_stormy && self.random.random_ratio(1, 100)) {
+        let is_cut = self.isolated.is_some_and(|apart| (apart == from) != (apart == to));
+        if is_cut || (self.may_crash_mid_step && self.random.random_ratio(1, 100)) {
             return Some(());
         }
         let status = process.replica.status();
         let cluster = status.view.map_or(ClusterId(0), |view| view.cluster);
-        let slow = if self.is_stormy && self.random.random_ratio(1, 50) { 300 * MS } else { 3 * MS };
+        let slow = if self.may_crash_mid_step && self.random.random_ratio(1, 50) { 300 * MS } else { 3 * MS };
         let at = self.now + self.random.random_range(0..slow);
-        self.flight.push((at, status.identity, cluster, to, send.message));
+        self.in_flight.push((at, status.identity, cluster, to, send.message));
         Some(())
     }
 
@@ -424,7 +424,7 @@ impl World {
     fn check(&mut self, process: &mut Process) {
         let tape = process.replica.machine_mut();
         for (op, command) in &tape.ops[tape.seen..] {
-            let known = self.ledger.entry(*op).or_insert_with(|| command.clone());
+            let known = self.executed_commands.entry(*op).or_insert_with(|| command.clone());
             assert_eq!(known, command, "two histories at op {op}");
         }
         tape.seen = tape.ops.len();
@@ -433,7 +433,7 @@ impl World {
 
 impl Host {
     fn persist(&mut self, record: Record) {
-        let (Some(life), Some(memory)) = (&mut self.life, &mut self.memory) else { panic!("it runs") };
+        let (Some(life), Some(memory)) = (&mut self.stable, &mut self.memory) else { panic!("it runs") };
         match record {
             Record::Control(control) => life.control = control,
             Record::Append(entry) => memory.entries.push(Arc::unwrap_or_clone(entry)),

@@ -23,7 +23,7 @@ type Answers = Vec<(SessionId, Result<Renewal, Refusal>)>;
 /// The keep-alive messages that have not been answered yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingRenewals {
-    last: u64,
+    last_number: u64,
     /// The connection, the number of keep-alives, and the answers so far.
     messages: BTreeMap<u64, (LineId, usize, Answers)>,
 }
@@ -58,10 +58,10 @@ impl World {
         let refusal = self.not_serving(index);
         let true_now = self.now;
         let Some(process) = self.process(index, run) else { return };
-        let now = process.local(true_now);
+        let now = process.local_time(true_now);
         let (edge, Some(machine)) = (&mut process.edge, process.replica.machine().locks()) else { return };
         // Only a deposed primary can be missing a session. The server finds that out when a commit fails.
-        if !edge.serving || proofs.iter().any(|proof| proof.session.0 > machine.applied()) {
+        if !edge.serving || proofs.iter().any(|proof| proof.session.0 > machine.applied_op()) {
             return self.send_on(id, false, Packet::Attached(Err(refusal)));
         }
         let attach = |&SessionProof { session, nonce }| {
@@ -86,10 +86,10 @@ impl World {
         if !edge.serving {
             return self.send_on(id, false, Packet::Renewed(Err(refusal)));
         }
-        edge.renewing.last += 1;
-        edge.renewing.messages.insert(edge.renewing.last, (id, keep_alives.len(), Vec::new()));
+        edge.renewing.last_number += 1;
+        edge.renewing.messages.insert(edge.renewing.last_number, (id, keep_alives.len(), Vec::new()));
         for keep_alive in keep_alives {
-            edge.ticker.take_in(keep_alive, (edge.renewing.last, keep_alive.session));
+            edge.ticker.take_in(keep_alive, (edge.renewing.last_number, keep_alive.session));
         }
         self.advance_edge(index);
     }

@@ -49,7 +49,7 @@ pub(crate) enum Caller {
 
 /// A request.
 #[derive(Clone, Debug)]
-pub(crate) enum Asking {
+pub(crate) enum CallRequest {
     Op(Op),
     Submission(Submission),
     Watch(WatchQuestion),
@@ -91,8 +91,8 @@ pub(crate) enum Kind {
 /// The unanswered calls.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
-    last: CallId,
-    callers: BTreeMap<CallId, (Caller, Asking)>,
+    last_id: CallId,
+    callers: BTreeMap<CallId, (Caller, CallRequest)>,
 }
 
 impl Kind {
@@ -133,19 +133,19 @@ impl Kind {
 }
 
 impl World {
-    pub(super) fn call(&mut self, caller: Caller, asking: Asking) {
-        self.locks.calls.last += 1;
-        let call = self.locks.calls.last;
+    pub(super) fn call(&mut self, caller: Caller, asking: CallRequest) {
+        self.locks.calls.last_id += 1;
+        let call = self.locks.calls.last_id;
         self.locks.calls.callers.insert(call, (caller, asking.clone()));
         let knows = self.lock_dice.chance(KNOWS_PRIMARY_CHANCE);
-        let member = match self.serving() {
+        let member = match self.active_primary() {
             Some(member) if knows => member,
             _ => self.lock_dice.index(self.members.len()),
         };
         let times = 1 + u64::from(self.lock_dice.chance(DUPLICATE_CHANCE));
         for _ in 0..times {
             if let Some(delay) = self.call_delay() {
-                self.schedule(delay, Event::Lock(LockEvent::Call { member, call, asking: asking.clone() }));
+                self.schedule(delay, Event::Lock(LockEvent::Call { member, call, request: asking.clone() }));
             }
         }
     }
@@ -153,31 +153,31 @@ impl World {
     /// A call's delay, or `None` if it is lost.
     fn call_delay(&mut self) -> Option<u64> {
         let delay = self.lock_dice.between(self.plan.locks.delay_us);
-        if !self.unsafe_now {
+        if !self.faults_enabled {
             return Some(delay);
         }
-        let late = if self.lock_dice.chance(DELAY_CHANCE) { self.lock_dice.spread(LATE_US) } else { 0 };
+        let late = if self.lock_dice.chance(DELAY_CHANCE) { self.lock_dice.log_uniform(LATE_US) } else { 0 };
         (!self.lock_dice.chance(LOSS_CHANCE)).then_some(delay + late)
     }
 
-    pub(crate) fn on_call(&mut self, member: usize, call: CallId, asking: Asking) {
+    pub(crate) fn on_call(&mut self, member: usize, call: CallId, asking: CallRequest) {
         if self.members[member].process.is_none() {
             return;
         }
         match asking {
-            Asking::Submission(submission) => {
+            CallRequest::Submission(submission) => {
                 let tickets = self.stranger_ticket_uses(&submission);
                 self.on_submission(Submitter::Call(call), member, submission, &tickets);
             }
-            Asking::Watch(question) => self.on_watch_question(member, call, question),
-            Asking::Op(op @ (Op::RaiseTokens { .. } | Op::EnableLevel7 | Op::EnableLevel10 { .. })) => {
+            CallRequest::Watch(question) => self.on_watch_question(member, call, question),
+            CallRequest::Op(op @ (Op::RaiseTokens { .. } | Op::EnableLevel7 | Op::EnableLevel10 { .. })) => {
                 self.submit_command(member, op.encode(), true, CommandOrigin::Call(call, Kind::Other));
             }
-            Asking::Op(Op::BeginRun { run, owner, quota }) if self.invariants.locks.has_level_7 => {
+            CallRequest::Op(Op::BeginRun { run, owner, quota }) if self.invariants.locks.has_level_7 => {
                 let op = Op::BeginRunAt { run, owner, quota, time_ms: self.now / 1_000 };
                 self.submit_command(member, op.encode(), false, CommandOrigin::Call(call, Kind::Run));
             }
-            Asking::Op(op) => match answers::command(&self.under_rules(op.clone())) {
+            CallRequest::Op(op) => match answers::command(&self.under_rules(op.clone())) {
                 Ok(command) => self.submit_command(member, command, false, CommandOrigin::Call(call, Kind::of(&op))),
                 Err(refusal) => self.answer_call(call, Err(refusal)),
             },
@@ -207,7 +207,7 @@ impl World {
                 self.invariants.counters.hit("values published");
             }
             (Caller::Publisher, Ok(CallAnswer::Marked(marked))) => match (marked, asking) {
-                (Marked::Yours, Asking::Op(Op::BeginRun { run, .. })) => self.end_run(run.mark),
+                (Marked::Yours, CallRequest::Op(Op::BeginRun { run, .. })) => self.end_run(run.mark),
                 (Marked::Taken(_), _) => self.invariants.counters.hit("jobs skipped"),
                 _ => {}
             },

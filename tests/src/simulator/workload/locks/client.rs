@@ -36,8 +36,8 @@ pub(crate) struct LockClient {
     pub(crate) state: State,
     pub(crate) users: Vec<User>,
     /// How many locks the client has reacquired at the end of the run.
-    pub(crate) probed: usize,
-    pub(super) looks_at: Option<u64>,
+    pub(crate) probed_locks: usize,
+    pub(super) next_check_at: Option<u64>,
 }
 
 /// The state of the process.
@@ -71,7 +71,7 @@ pub(crate) struct Opened {
     pub(super) closing: Option<Pending<Result<(), CloseError>>>,
     /// Dead sessions whose recovery hook is running.
     pub(super) hooks: BTreeSet<(SessionId, RecoveryToken)>,
-    pub(crate) conduct: ObservedSession,
+    pub(crate) observed: ObservedSession,
 }
 
 impl State {
@@ -88,8 +88,8 @@ impl LockClient {
             paused_until: 0,
             state: State::Down,
             users: Vec::new(),
-            probed: 0,
-            looks_at: None,
+            probed_locks: 0,
+            next_check_at: None,
         }
     }
 
@@ -106,7 +106,7 @@ impl LockClient {
         self.run = run;
         self.state = State::Down;
         self.users.clear();
-        self.looks_at = None;
+        self.next_check_at = None;
     }
 
     pub(crate) fn opened(&self) -> Option<&Opened> {
@@ -127,7 +127,7 @@ impl World {
     // ----- opening
 
     pub(crate) fn on_client_start(&mut self, client: usize) {
-        if !self.locks.clients[client].is_down() || self.clients_rest {
+        if !self.locks.clients[client].is_down() || self.clients_are_stopped {
             return;
         }
         let run = self.locks.next_run();
@@ -196,7 +196,7 @@ impl World {
         let endpoint = &opener.endpoint;
         let member = index_of(&endpoint.to_string()).filter(|index| *index < self.members.len()).unwrap_or(0);
         self.trace.note(self.now, [25, client as u64, attempt], || format!("  client {client} dials {endpoint}"));
-        let line = self.locks.lines.make(client, run, member);
+        let line = self.locks.lines.create(client, run, member);
         opener.line = Some(line);
         self.send_on(line, true, Packet::Hello);
         self.schedule(DIAL_TIMEOUT_US, Event::Lock(LockEvent::DialTimeout { client, run, attempt }));
@@ -288,7 +288,7 @@ impl World {
             suspended: false,
             closing: None,
             hooks: BTreeSet::new(),
-            conduct: ObservedSession::new(flushes, limits),
+            observed: ObservedSession::new(flushes, limits),
         }));
         self.trace.note(self.now, [23, client as u64, id.0], || format!("client {client} has session {id}"));
         self.invariants.counters.hit("sessions opened");

@@ -17,7 +17,7 @@ pub(crate) struct ClientClock {
     rate: u64,
     stopped_us: u64,
     /// Start and end of the last stop.
-    stop: (u64, u64),
+    last_stop: (u64, u64),
 }
 
 impl ClientClock {
@@ -27,13 +27,13 @@ impl ClientClock {
             real_offset_us: dice.below(1_000_000 * MILLION) + 1_000 * MILLION,
             rate: dice.between(rate),
             stopped_us: 0,
-            stop: (0, 0),
+            last_stop: (0, 0),
         }
     }
 
     /// Both clocks at a true time in µs.
     pub(crate) fn read(&self, now: u64) -> Clocks {
-        let (from, until) = self.stop;
+        let (from, until) = self.last_stop;
         let stopped = self.stopped_us + now.min(until).saturating_sub(from);
         let boot_us = self.boot_offset_us + (now - stopped) * self.rate / MILLION;
         let real_us = self.real_offset_us + now * self.rate / MILLION;
@@ -42,16 +42,16 @@ impl ClientClock {
 
     /// Pauses the machine for this long. Does nothing if it is already paused.
     pub(crate) fn stop(&mut self, now: u64, for_us: u64) {
-        let (from, until) = self.stop;
+        let (from, until) = self.last_stop;
         if until <= now {
             self.stopped_us += until - from;
-            self.stop = (now, now + for_us);
+            self.last_stop = (now, now + for_us);
         }
     }
 
     /// Resumes the machine.
     pub(crate) fn resume(&mut self, now: u64) {
-        self.stop.1 = self.stop.1.min(now).max(self.stop.0);
+        self.last_stop.1 = self.last_stop.1.min(now).max(self.last_stop.0);
     }
 
     /// Steps the wall clock forward.
@@ -65,7 +65,7 @@ impl ClientClock {
     }
 
     /// The true time in µs until the boot clock reaches this value. Always at least 1.
-    pub(crate) fn until(&self, now: u64, boot_ns: u64) -> u64 {
+    pub(crate) fn time_until(&self, now: u64, boot_ns: u64) -> u64 {
         let left_us = boot_ns.saturating_sub(self.read(now).boot_ns).div_ceil(1_000);
         (left_us * MILLION).div_ceil(self.rate).max(1)
     }

@@ -27,7 +27,7 @@ impl World {
         if wanted == 0 {
             return Ok(());
         }
-        let abandons = self.unsafe_now && self.lock_dice.chance(ABANDON_CHANCE);
+        let abandons = self.faults_enabled && self.lock_dice.chance(ABANDON_CHANCE);
         let lease_ms = self.lock_dice.between((lease_ms, 2 * lease_ms));
         let nonce = self.draw_nonce();
         let now = self.now;

@@ -9,7 +9,8 @@ use std::time::Duration;
 use lock_protocol::{SessionId, SessionNotices};
 use lock_server::machine::Op;
 use lock_server::primary::{
-    Action, Call, ChangeLog, RawTime, Retryer, RetryerEvent, Revoker, RevokerEvent, Ticker, news, notices_of, pages,
+    Action, Call, ChangeLog, RawTime, Retryer, RetryerEvent, Revoker, RevokerEvent, Ticker, notices_of, read_pages,
+    sort_effects,
 };
 use rsm::{Rejection, Tag};
 
@@ -40,23 +41,23 @@ pub(crate) struct Edge {
     /// Calls that their clients have not fetched, each with its session, connection and deadline.
     pub(super) calls: BTreeMap<(bool, u64), (SessionId, LineId, Duration)>,
     /// Commands that the replica has not answered.
-    pub(super) asked: BTreeMap<Tag, CommandOrigin>,
+    pub(super) pending_commands: BTreeMap<Tag, CommandOrigin>,
     pub(super) submissions: BTreeMap<u64, PendingSubmission>,
     pub(super) last_submission: u64,
     pub(super) sweeping: bool,
     /// The true time at which the edge next checks its clock.
-    looks_at: Option<u64>,
+    next_check_at: Option<u64>,
     closing: bool,
     /// Whether the revokes have been derived since the member became primary.
-    derived: bool,
+    has_derived_revokes: bool,
 }
 
 impl Process {
-    pub(super) fn local(&self, now: u64) -> Duration {
+    pub(super) fn local_time(&self, now: u64) -> Duration {
         Duration::from_micros(self.read_clock(now))
     }
 
-    fn raw(&self, now: u64) -> RawTime {
+    fn raw_time(&self, now: u64) -> RawTime {
         RawTime::from_ns(self.read_clock(now) * 1_000)
     }
 }
@@ -72,8 +73,8 @@ impl World {
     pub(crate) fn edge_after_step(&mut self, index: usize, serving: Option<bool>) {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
-        let local = process.local(now);
-        let raw = process.raw(now);
+        let local = process.local_time(now);
+        let raw = process.raw_time(now);
         let Process { replica, edge, .. } = process;
         let Some(machine) = replica.machine_mut().locks_mut() else { return };
         let mut refused = Vec::new();
@@ -86,7 +87,7 @@ impl World {
             edge.changes.end();
         }
         edge.changes.append(machine.take_changes());
-        let news = news(machine.take_effects());
+        let news = sort_effects(machine.take_effects());
         if edge.serving && !news.grants.is_empty() {
             edge.retryer.on_event(local, RetryerEvent::Granted(news.grants));
         }
@@ -100,12 +101,12 @@ impl World {
             let names = news.widely_held.into_iter().map(|(name, _)| name).collect();
             edge.revoker.on_event(local, RevokerEvent::WidelyHeld(names));
         }
-        if edge.serving && news.has_lost {
+        if edge.serving && news.has_lost_effects {
             edge.revoker.on_event(local, RevokerEvent::Lost);
         }
         if serving == Some(true) {
             edge.serving = true;
-            edge.derived = false;
+            edge.has_derived_revokes = false;
             machine.set_serving(true);
             edge.ticker.begin(local, raw);
             edge.revoker.on_event(local, RevokerEvent::Serving);
@@ -131,7 +132,7 @@ impl World {
         let mut answered = Vec::new();
         match answer {
             Ok(reply) => {
-                let (renewals, op) = process.edge.ticker.executed(&reply);
+                let (renewals, op) = process.edge.ticker.on_executed(&reply);
                 let machine = process.replica.machine().locks();
                 let sessions = renewals.sessions();
                 let mut notices = Vec::new();
@@ -146,7 +147,7 @@ impl World {
                 next = op;
             }
             Err(rejection) => {
-                let refused = process.edge.ticker.rejected(rejection);
+                let refused = process.edge.ticker.on_rejected(rejection);
                 answered.extend(refused.into_iter().map(|(renewer, refusal)| (renewer, Err(refusal))));
             }
         }
@@ -171,10 +172,10 @@ impl World {
     pub(crate) fn on_edge_time(&mut self, index: usize, run: Run) {
         let now = self.now;
         let Some(process) = self.process(index, run) else { return };
-        if process.edge.looks_at.is_some_and(|at| at <= now) {
-            process.edge.looks_at = None;
+        if process.edge.next_check_at.is_some_and(|at| at <= now) {
+            process.edge.next_check_at = None;
         }
-        let local = process.local(now);
+        let local = process.local_time(now);
         let overdue = process.edge.calls.iter().filter(|(_, (_, _, until))| *until <= local);
         for call in overdue.map(|(call, _)| *call).collect::<Vec<_>>() {
             self.call_ended(index, call, false);
@@ -186,7 +187,7 @@ impl World {
         let now = self.now;
         let Some(process) = self.process(index, run) else { return };
         process.edge.closing = false;
-        let raw = process.raw(now);
+        let raw = process.raw_time(now);
         let op = process.edge.ticker.close(|| raw);
         if let Some(op) = op {
             self.submit_tick(index, run, &op);
@@ -208,13 +209,13 @@ impl World {
     fn end_call(&mut self, index: usize, call: (bool, u64), acknowledged: bool) {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
-        let local = process.local(now);
+        let local = process.local_time(now);
         let Some((session, _, _)) = process.edge.calls.remove(&call) else { return };
         let (is_grant, number) = call;
         if is_grant {
-            process.edge.retryer.on_event(local, RetryerEvent::Ended { session, number, acknowledged });
+            process.edge.retryer.on_event(local, RetryerEvent::CallEnded { session, number, acknowledged });
         } else {
-            process.edge.revoker.on_event(local, RevokerEvent::Ended(session, number));
+            process.edge.revoker.on_event(local, RevokerEvent::CallEnded(session, number));
         }
         if !acknowledged {
             self.invariants.counters.hit("calls to clients that failed");
@@ -226,8 +227,8 @@ impl World {
         while self.step_revoker(index) || self.step_retryer(index) {}
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
-        let local = process.local(now);
-        let raw = process.raw(now);
+        let local = process.local_time(now);
+        let raw = process.raw_time(now);
         let run = process.run;
         let Process { replica, edge, .. } = process;
         let Some(machine) = replica.machine().locks() else { return };
@@ -242,8 +243,8 @@ impl World {
         if let Some(next) = next {
             let left = process.true_time(next.saturating_sub(local).as_micros() as u64) + 1;
             let at = now + left;
-            if process.edge.looks_at.is_none_or(|planned| planned > at) {
-                process.edge.looks_at = Some(at);
+            if process.edge.next_check_at.is_none_or(|planned| planned > at) {
+                process.edge.next_check_at = Some(at);
                 self.schedule(left, Event::Lock(LockEvent::EdgeTime(index, run)));
             }
         }
@@ -258,7 +259,7 @@ impl World {
     fn step_revoker(&mut self, index: usize) -> bool {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return false };
-        let local = process.local(now);
+        let local = process.local_time(now);
         let Process { replica, edge, .. } = process;
         let Some(machine) = replica.machine().locks() else { return false };
         let Some(action) = edge.revoker.next_action(local) else { return false };
@@ -271,16 +272,16 @@ impl World {
             Action::Call(call) => self.call_client(index, false, call),
             Action::Derive { after, limit } => {
                 let revokes = machine.outstanding_revokes(after.as_ref(), limit);
-                if !std::mem::replace(&mut edge.derived, true) {
+                if !std::mem::replace(&mut edge.has_derived_revokes, true) {
                     self.invariants.counters.add("revokes derived by a new primary", revokes.len() as u64);
                 }
-                edge.revoker.derived(local, Some(revokes));
+                edge.revoker.on_derived(local, Some(revokes));
             }
-            Action::Look(wanted) => {
-                let pages = pages(machine, &wanted);
+            Action::ReadPages(wanted) => {
+                let pages = read_pages(machine, &wanted);
                 let count = pages.iter().map(Vec::len).sum::<usize>();
                 self.invariants.counters.add("revokes repeated", count as u64);
-                edge.revoker.looked(local, wanted, Some(pages));
+                edge.revoker.on_pages_read(local, wanted, Some(pages));
             }
         }
         true
@@ -289,10 +290,10 @@ impl World {
     fn step_retryer(&mut self, index: usize) -> bool {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return false };
-        let local = process.local(now);
+        let local = process.local_time(now);
         let Some(call) = process.edge.retryer.next_call(local) else { return false };
-        if self.unsafe_now && self.lock_dice.chance(GRANT_NOTICE_LOST) {
-            let ended = RetryerEvent::Ended { session: call.session, number: call.number, acknowledged: true };
+        if self.faults_enabled && self.lock_dice.chance(GRANT_NOTICE_LOST) {
+            let ended = RetryerEvent::CallEnded { session: call.session, number: call.number, acknowledged: true };
             process.edge.retryer.on_event(local, ended);
             self.invariants.counters.hit("lost notices of grants");
         } else {
@@ -304,7 +305,7 @@ impl World {
     fn call_client(&mut self, index: usize, is_grant: bool, Call { session, number, notices }: Call) {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
-        let local = process.local(now);
+        let local = process.local_time(now);
         let Some(line) = process.edge.callbacks.get(&session).copied() else {
             self.invariants.counters.hit("calls to clients without a connection");
             if is_grant {

@@ -66,10 +66,10 @@ impl ClientFault {
 
 impl World {
     pub(crate) fn on_client_fault(&mut self) -> Check {
-        if !self.unsafe_now || self.plan.locks.faults.is_empty() {
+        if !self.faults_enabled || self.plan.locks.faults.is_empty() {
             return Ok(());
         }
-        let wait = self.dice.spread(self.plan.locks.fault_every_us);
+        let wait = self.dice.log_uniform(self.plan.locks.fault_every_us);
         self.schedule(wait, Event::Lock(LockEvent::Fault));
         let fault = *self.dice.pick(&self.plan.locks.faults);
         let client = self.dice.index(self.locks.clients.len());
@@ -82,7 +82,7 @@ impl World {
                 }
             }
             ClientFault::Pause | ClientFault::StopMachine => {
-                let time = self.dice.spread(self.plan.locks.pause_us);
+                let time = self.dice.log_uniform(self.plan.locks.pause_us);
                 let now = self.now;
                 let client = &mut self.locks.clients[client];
                 if client.stands_until() <= now {
@@ -95,7 +95,7 @@ impl World {
                 self.invariants.counters.hit("pauses of clients");
             }
             ClientFault::Jump => {
-                let by = self.dice.spread(JUMP_US);
+                let by = self.dice.log_uniform(JUMP_US);
                 // If the wall clock is set back, the client cannot detect that its machine was paused. The product
                 // guarantees nothing in that case.
                 let back = self.dice.chance(500_000) && !self.plan.locks.faults.contains(&ClientFault::StopMachine);
@@ -167,7 +167,7 @@ impl World {
         let run: ClientRun = self.locks.next_run();
         self.locks.clients[client].die(run);
         self.record_guards(client);
-        let away = self.dice.spread(self.plan.locks.away_us);
+        let away = self.dice.log_uniform(self.plan.locks.restart_delay_us);
         self.schedule(away, Event::Lock(LockEvent::Start(client)));
     }
 }

@@ -42,7 +42,7 @@ pub(super) enum Submitter {
 /// A submission that still has unanswered commands.
 #[derive(Debug)]
 pub(super) struct PendingSubmission {
-    of: Submitter,
+    submitter: Submitter,
     /// Whether the rules deny each request.
     denied: Vec<bool>,
     answers: Vec<Option<Result<Vec<u8>, Rejection>>>,
@@ -139,9 +139,9 @@ impl World {
     }
 
     pub(super) fn submit_command(&mut self, index: usize, command: Vec<u8>, urgent: bool, asked: CommandOrigin) {
-        let tag = self.asking.attempts.next_tag();
+        let tag = self.clients.attempts.next_tag();
         let Some(process) = self.members[index].process.as_mut() else { return };
-        process.edge.asked.insert(tag, asked);
+        process.edge.pending_commands.insert(tag, asked);
         self.deliver(index, Input::Submit { tag, command, urgent });
     }
 
@@ -152,7 +152,7 @@ impl World {
         submission: Submission,
         tickets: &[(RequestNumber, TicketUse)],
     ) {
-        if let Err(refusal) = answers::bounded(&submission) {
+        if let Err(refusal) = answers::check_size(&submission) {
             return self.answer_submitter(of, Err(refusal));
         }
         let Submission { session, floor, requests } = submission;
@@ -168,7 +168,10 @@ impl World {
         let Some(process) = self.members[index].process.as_mut() else { return };
         process.edge.last_submission += 1;
         let number = process.edge.last_submission;
-        process.edge.submissions.insert(number, PendingSubmission { of, denied, answers: vec![None; commands.len()] });
+        process
+            .edge
+            .submissions
+            .insert(number, PendingSubmission { submitter: of, denied, answers: vec![None; commands.len()] });
         for (place, command) in commands.into_iter().enumerate() {
             self.submit_command(index, command, false, CommandOrigin::Part(number, place));
         }
@@ -177,7 +180,7 @@ impl World {
     /// Handles the replica's answer to a command.
     pub(crate) fn on_command_answered(&mut self, index: usize, tag: Tag, answer: Result<Vec<u8>, Rejection>) -> Check {
         let Some(process) = self.members[index].process.as_mut() else { return Ok(()) };
-        let Some(asked) = process.edge.asked.remove(&tag) else {
+        let Some(asked) = process.edge.pending_commands.remove(&tag) else {
             let detail = format!("tag {tag} by member {}", index + 1);
             return Err(Violation::new("a command is answered once", detail));
         };
@@ -219,7 +222,10 @@ impl World {
         if parts.answers.iter().any(Option::is_none) {
             return;
         }
-        let Some(PendingSubmission { of, denied, answers }) = process.edge.submissions.remove(&number) else { return };
+        let Some(PendingSubmission { submitter: of, denied, answers }) = process.edge.submissions.remove(&number)
+        else {
+            return;
+        };
         let outcomes = answers::outcomes(answers.into_iter().flatten().collect());
         let reported = |both| match both {
             (Outcome::Gone, true) => Outcome::Denied { reason: "no rule allows it".to_owned() },

@@ -9,7 +9,7 @@ use lock_protocol::{
 };
 use lock_server::machine::Op;
 
-use super::calls::{Asking, Caller};
+use super::calls::{CallRequest, Caller};
 use super::pending::Pending;
 use super::teams::owner_of;
 use super::{ClientRun, LockEvent};
@@ -49,7 +49,7 @@ impl JobPlan {
         let limit = dice.between((1, 4));
         JobPlan {
             jobs: jobs as usize,
-            every_us: (3_000, dice.spread((20_000, 150_000))),
+            every_us: (3_000, dice.log_uniform((20_000, 150_000))),
             semaphores: dice.between((1, 2)),
             limits: (limit, limit + *dice.pick(&[0, 0, 2])),
             drops: *dice.pick(&[10_000, 200_000, 800_000]),
@@ -92,7 +92,7 @@ impl World {
     }
 
     fn schedule_job(&mut self, client: usize, job: usize) {
-        let wait = self.feature_dice.spread(self.plan.locks.jobs.every_us);
+        let wait = self.feature_dice.log_uniform(self.plan.locks.jobs.every_us);
         self.schedule(wait, Event::Lock(LockEvent::Job { client, job }));
     }
 
@@ -127,12 +127,12 @@ impl World {
             let state = before.state;
             match state {
                 _ if before.run != run => JobState::Idle,
-                JobState::Idle if self.unsafe_now => self.job_acquires(client, &plan),
-                JobState::Waits(..) if self.unsafe_now && self.feature_dice.chance(plan.gives_up) => {
+                JobState::Idle if self.faults_enabled => self.job_acquires(client, &plan),
+                JobState::Waits(..) if self.faults_enabled && self.feature_dice.chance(plan.gives_up) => {
                     self.invariants.counters.hit("permits given up");
                     JobState::Idle
                 }
-                JobState::Has { .. } if !self.unsafe_now || self.feature_dice.chance(plan.drops) => JobState::Idle,
+                JobState::Has { .. } if !self.faults_enabled || self.feature_dice.chance(plan.drops) => JobState::Idle,
                 state => state,
             }
         };
@@ -159,15 +159,15 @@ impl World {
             let clock = &self.locks.clients[client].clock;
             let left_ns = if number.is_multiple_of(2) { permit.valid_for().as_nanos() as u64 } else { 0 };
             if left_ns > 0 {
-                *guaranteed_until = now + clock.until(now, clock.read(now).boot_ns + left_ns);
+                *guaranteed_until = now + clock.time_until(now, clock.read(now).boot_ns + left_ns);
             }
             if self.feature_dice.chance(self.plan.locks.jobs.forces) {
                 let now = self.feature_dice.chance(self.plan.locks.others.force_now);
                 let force = ForceRelease { name: name.clone(), token: permit.token, now };
-                self.call(Caller::Operator, Asking::Op(Op::ForcePermit(force)));
+                self.call(Caller::Operator, CallRequest::Op(Op::ForcePermit(force)));
             }
         }
-        if self.unsafe_now || !matches!(job.state, JobState::Idle) {
+        if self.faults_enabled || !matches!(job.state, JobState::Idle) {
             self.schedule_job(client, number);
         }
         self.locks.jobs[client][number] = job;
@@ -199,7 +199,7 @@ impl World {
     /// Called when a user receives a guard. Sometimes tries to mark the current period according to its host's clock.
     pub(super) fn user_marks(&mut self, client: usize, name: &LockName, token: FencingToken) {
         let marks = self.plan.locks.jobs.marks;
-        let is_wanted = marks > 0 && self.unsafe_now && self.feature_dice.chance(marks);
+        let is_wanted = marks > 0 && self.faults_enabled && self.feature_dice.chance(marks);
         if !is_wanted {
             return;
         }
@@ -225,7 +225,7 @@ impl World {
             },
             None => Op::SetMark(mark),
         };
-        self.call(Caller::Publisher, Asking::Op(op));
+        self.call(Caller::Publisher, CallRequest::Op(op));
     }
 
     /// Reports zero, one or two outcomes for a run, which may have lost its lock by then.
@@ -233,7 +233,7 @@ impl World {
         for _ in 0..self.feature_dice.below(3) {
             let outcome = *self.feature_dice.pick(&[RunOutcome::Succeeded, RunOutcome::Failed { status: Some(1) }]);
             let end = EndRun { session, name: name.clone(), number, outcome, ended_ms: self.now / 1_000 };
-            self.call(Caller::Publisher, Asking::Op(Op::EndRun(end)));
+            self.call(Caller::Publisher, CallRequest::Op(Op::EndRun(end)));
         }
     }
 }

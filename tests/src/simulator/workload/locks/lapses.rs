@@ -7,7 +7,7 @@ use lock_protocol::ForceRelease;
 use lock_server::machine::Op;
 
 use super::LockEvent;
-use super::calls::{Asking, Caller};
+use super::calls::{CallRequest, Caller};
 use super::users::User;
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
@@ -28,10 +28,10 @@ impl World {
             self.schedule(wait, Event::Lock(LockEvent::Lapse(client)));
             let evicted = self.plan.locks.teams.as_ref().and(self.locks.clients[client].session());
             if let Some(session) = evicted
-                && self.unsafe_now
+                && self.faults_enabled
                 && self.dice.chance(FORCE_RELEASE_CHANCE)
             {
-                self.call(Caller::Operator, Asking::Op(Op::Evict { session, now: false }));
+                self.call(Caller::Operator, CallRequest::Op(Op::Evict { session, now: false }));
             }
         }
     }
@@ -39,7 +39,7 @@ impl World {
     pub(super) fn on_lapse(&mut self, client: usize) -> Check {
         let lease_us = self.plan.locks.lease_ms * 1_000;
         let it = &mut self.locks.clients[client];
-        if !self.unsafe_now || it.stands_until() > self.now {
+        if !self.faults_enabled || it.stands_until() > self.now {
             return Ok(());
         }
         it.clock.jump(lease_us);
@@ -48,7 +48,7 @@ impl World {
         let force = held.map(|(name, guard)| ForceRelease { name: name.clone(), token: guard.token, now: false });
         // The client sends a renewal now.
         self.on_client_time(client, run)?;
-        let time = self.dice.spread((lease_us / 20, 2 * lease_us));
+        let time = self.dice.log_uniform((lease_us / 20, 2 * lease_us));
         if self.dice.chance(PAUSE_CHANCE) {
             self.locks.clients[client].paused_until = self.now + time;
         } else {
@@ -58,7 +58,7 @@ impl World {
         if let Some(force) = force
             && self.dice.chance(FORCE_RELEASE_CHANCE)
         {
-            self.call(Caller::Operator, Asking::Op(Op::ForceRelease(force)));
+            self.call(Caller::Operator, CallRequest::Op(Op::ForceRelease(force)));
         }
         Ok(())
     }

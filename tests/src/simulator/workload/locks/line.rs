@@ -98,7 +98,7 @@ impl Lines {
         self.lines.get_mut(line)
     }
 
-    pub(crate) fn make(&mut self, client: usize, run: super::ClientRun, member: usize) -> LineId {
+    pub(crate) fn create(&mut self, client: usize, run: super::ClientRun, member: usize) -> LineId {
         self.lines.push(Line {
             client,
             run,
@@ -150,7 +150,7 @@ impl World {
         let calm = self.locks.lines.calm;
         let plan = &self.plan.locks;
         let breaks = !calm && self.dice.chance(plan.breaks);
-        let late = if !calm && self.dice.chance(plan.late) { self.dice.spread(plan.late_us) } else { 0 };
+        let late = if !calm && self.dice.chance(plan.late) { self.dice.log_uniform(plan.late_us) } else { 0 };
         let delay = self.dice.between(plan.delay_us) + late;
         let now = self.now;
         let Some(line) = self.locks.lines.get_mut(id) else { return };
@@ -201,7 +201,7 @@ impl World {
         let Line { client, run, member, member_run, member_open, ref down, .. } = self.locks.lines.lines[id];
         let has_ended = !member_open || down.broken;
         self.close_at_client(id);
-        let kept = self.locks.lines.make(client, run, member);
+        let kept = self.locks.lines.create(client, run, member);
         let lines = &mut self.locks.lines.lines;
         (lines[kept].member_run, lines[kept].up.last_arrival) = (member_run, lines[id].up.last_arrival);
         if has_ended {

@@ -47,7 +47,7 @@ use lock_protocol::{LockName, RecoveryToken, Refusal, SessionId};
 use super::super::invariants::{Check, Run};
 use super::super::world::{Event, World};
 pub(crate) use broken_client::ClientBug;
-use calls::{Asking, CallAnswer, CallId, Calls};
+use calls::{CallAnswer, CallId, CallRequest, Calls};
 pub(crate) use client::LockClient;
 pub(crate) use edge::Edge;
 pub(crate) use feature_plan::FeaturePlan;
@@ -138,7 +138,7 @@ pub(crate) enum LockEvent {
     /// A watcher sends a request.
     Watcher(usize),
     /// A call arrives at a member.
-    Call { member: usize, call: CallId, asking: Asking },
+    Call { member: usize, call: CallId, request: CallRequest },
     /// The answer to a call arrives.
     CallAnswered { call: CallId, answer: Result<CallAnswer, Refusal> },
 }
@@ -175,7 +175,7 @@ impl World {
 
     /// Starts the client faults, and the actions of operators and strangers.
     pub(crate) fn begin_lock_faults(&mut self) {
-        let wait = self.dice.spread(self.plan.locks.fault_every_us);
+        let wait = self.dice.log_uniform(self.plan.locks.fault_every_us);
         self.schedule(wait, Event::Lock(LockEvent::Fault));
         self.schedule(wait, Event::Lock(LockEvent::Operator));
         self.on_administrator();
@@ -222,7 +222,7 @@ impl World {
             LockEvent::Stranger(stranger) => self.on_stranger(stranger),
             LockEvent::Reserver(caller) => self.on_reserver(caller),
             LockEvent::Watcher(watcher) => self.on_watcher(watcher),
-            LockEvent::Call { member, call, asking } => self.on_call(member, call, asking),
+            LockEvent::Call { member, call, request: asking } => self.on_call(member, call, asking),
             LockEvent::CallAnswered { call, answer } => return self.on_call_answered(call, answer),
         }
         Ok(())

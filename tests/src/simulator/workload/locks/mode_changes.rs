@@ -15,14 +15,14 @@ impl World {
         if chance == 0 || self.locks.probing || !self.lock_dice.chance(chance) {
             return Ok(false);
         }
-        let hold = self.lock_dice.spread((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
+        let hold = self.lock_dice.log_uniform((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
         let UserState::Has(held) = &mut self.locks.clients[client].users[user].state else { return Ok(false) };
         let [one] = held.guards.as_mut_slice() else { return Ok(false) };
         if one.guard.mode() == Mode::Shared {
             return self.user_upgrades(client, user);
         }
         one.guard.downgrade();
-        held.read = None;
+        held.value_read = None;
         held.stage = Stage::Holds;
         self.invariants.counters.hit("guards downgraded");
         self.schedule_user(client, user, hold);

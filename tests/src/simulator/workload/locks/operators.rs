@@ -5,7 +5,7 @@ use lock_protocol::{FencingToken, ForceRelease, LockName, Query, QueryAnswer};
 use lock_server::machine::Op;
 
 use super::LockEvent;
-use super::calls::{Asking, Caller};
+use super::calls::{CallRequest, Caller};
 use crate::simulator::world::{Event, World};
 
 /// Maximum number of grants that an operator remembers.
@@ -24,11 +24,11 @@ pub(crate) struct Operators {
 impl World {
     /// Performs an operator's action, and schedules the next one.
     pub(crate) fn on_operator(&mut self) {
-        if !self.unsafe_now {
+        if !self.faults_enabled {
             return;
         }
         let Some(every_us) = self.plan.locks.others.operators_every_us else { return };
-        let wait = self.lock_dice.spread(every_us);
+        let wait = self.lock_dice.log_uniform(every_us);
         self.schedule(wait, Event::Lock(LockEvent::Operator));
         let force = self.plan.locks.others.force;
         if self.lock_dice.chance(force) {
@@ -43,7 +43,7 @@ impl World {
         // Happens on about every fortieth action, as it would after an upgrade. This draws no random number, so other
         // runs are unaffected.
         let upgrades = matches!(query, Query::Forced { .. }) && self.now.is_multiple_of(4);
-        self.call(Caller::Operator, Asking::Op(if upgrades { Op::EnableTeams } else { Op::Read(query) }));
+        self.call(Caller::Operator, CallRequest::Op(if upgrades { Op::EnableTeams } else { Op::Read(query) }));
     }
 
     fn draw_name(&mut self) -> LockName {
@@ -74,7 +74,7 @@ impl World {
         known.extend(grants);
         known.drain(..known.len().saturating_sub(REMEMBERED_MAX));
         let force = self.plan.locks.others.force;
-        if self.unsafe_now && self.lock_dice.chance(force) && self.lock_dice.chance(ACT_AT_ONCE_CHANCE) {
+        if self.faults_enabled && self.lock_dice.chance(force) && self.lock_dice.chance(ACT_AT_ONCE_CHANCE) {
             self.operator_force_releases();
         }
     }
@@ -88,9 +88,9 @@ impl World {
         let now = self.lock_dice.chance(now);
         if self.should_interfere() {
             let token = FencingToken(token.0 + wrong);
-            return self.call(Caller::Operator, Asking::Op(Op::ForceKept { name, token }));
+            return self.call(Caller::Operator, CallRequest::Op(Op::ForceKept { name, token }));
         }
         let force = ForceRelease { name, token: FencingToken(token.0 + wrong), now };
-        self.call(Caller::Operator, Asking::Op(Op::ForceRelease(force)));
+        self.call(Caller::Operator, CallRequest::Op(Op::ForceRelease(force)));
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct LockPlan {
     pub(crate) fault_every_us: (u64, u64),
     pub(crate) faults: Vec<ClientFault>,
     /// Time until a new process replaces a dead client.
-    pub(crate) away_us: (u64, u64),
+    pub(crate) restart_delay_us: (u64, u64),
     /// How long a client's process or machine is paused.
     pub(crate) pause_us: (u64, u64),
     /// See [`Options::storm`](crate::simulator::Options::storm).
@@ -101,11 +101,11 @@ impl OthersPlan {
             limits.waiters_per_session = dice.between((1, 2));
         }
         OthersPlan {
-            operators_every_us: dice.chance(600_000).then(|| (1_000, dice.spread((20_000, 1_000_000)))),
+            operators_every_us: dice.chance(600_000).then(|| (1_000, dice.log_uniform((20_000, 1_000_000)))),
             force: *dice.pick(&[0, 100_000, 400_000]),
             force_now: *dice.pick(&[0, 0, 300_000, MILLION]),
             strangers: *dice.pick(&[0, 0, 1, 2]),
-            stranger_think_us: (500, dice.spread((5_000, 300_000))),
+            stranger_think_us: (500, dice.log_uniform((5_000, 300_000))),
             handler_us: *dice.pick(&[0, 0, 50, 2_000]),
             limits,
             changes_mode: *dice.pick(&[0, 200_000, 500_000]),
@@ -133,8 +133,9 @@ impl LockPlan {
         // `clock.rs`.
         let right = faults.contains(&ClientFault::StopMachine);
         let wrong_by = if right { 0 } else { *dice.pick(&[0, 10_000, 40_000]) };
-        let fast = dice.spread((20, 2_000));
-        let sometimes = |dice: &mut Dice, most: u64| if dice.chance(500_000) { dice.spread((1_000, most)) } else { 0 };
+        let fast = dice.log_uniform((20, 2_000));
+        let sometimes =
+            |dice: &mut Dice, most: u64| if dice.chance(500_000) { dice.log_uniform((1_000, most)) } else { 0 };
         let clients = if has_many_clients { dice.between((12, 30)) } else { dice.between((1, 5)) } as usize;
         let others = OthersPlan::draw(&mut Dice::new(seed.rotate_left(23)), clients);
         let teams = TeamPlan::draw(seed);
@@ -146,25 +147,25 @@ impl LockPlan {
             probed_max: usize::MAX,
             lease_ms,
             clock_rate: (MILLION - wrong_by, MILLION + wrong_by),
-            delay_us: (fast, fast * dice.spread((1, 16)) + 1),
+            delay_us: (fast, fast * dice.log_uniform((1, 16)) + 1),
             late: sometimes(dice, 100_000),
-            late_us: (10_000, dice.spread((20_000, 2_000_000))),
-            breaks: if dice.chance(300_000) { dice.spread((100, 10_000)) } else { 0 },
-            think_us: (0, dice.spread((1_000, 1_000_000))),
+            late_us: (10_000, dice.log_uniform((20_000, 2_000_000))),
+            breaks: if dice.chance(300_000) { dice.log_uniform((100, 10_000)) } else { 0 },
+            think_us: (0, dice.log_uniform((1_000, 1_000_000))),
             // Locks must be held long enough for an outage to hit a holder.
-            hold_us: if has_graces { (10_000, lease_ms * 1_000) } else { (0, dice.spread((100, 500_000))) },
+            hold_us: if has_graces { (10_000, lease_ms * 1_000) } else { (0, dice.log_uniform((100, 500_000))) },
             shared: *dice.pick(&[0, 200_000, 500_000, 900_000]),
             uses_vault: *dice.pick(&[0, 300_000, MILLION]),
             gives_up: *dice.pick(&[0, 100_000, 500_000]),
-            timeout_us: (100, dice.spread((1_000, 1_000_000))),
-            flush_us: (0, dice.spread((10, 200_000))),
+            timeout_us: (100, dice.log_uniform((1_000, 1_000_000))),
+            flush_us: (0, dice.log_uniform((10, 200_000))),
             flush_fails: sometimes(dice, 300_000),
             flushes: dice.chance(700_000),
             cache_locks: if dice.chance(200_000) { 1 } else { 100 },
-            fault_every_us: (1_000, dice.spread((50_000, 3_000_000))),
+            fault_every_us: (1_000, dice.log_uniform((50_000, 3_000_000))),
             faults,
-            away_us: (1_000, dice.spread((20_000, 4_000_000))),
-            pause_us: (1_000, dice.spread((20_000, lease_ms * 3_000))),
+            restart_delay_us: (1_000, dice.log_uniform((20_000, 4_000_000))),
+            pause_us: (1_000, dice.log_uniform((20_000, lease_ms * 3_000))),
             has_storm: false,
             // The list of injected bugs relies on the runs of the first seeds.
             has_transfers: seed > 20 && seed % 5 == 4,

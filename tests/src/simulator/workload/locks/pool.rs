@@ -31,7 +31,7 @@ impl World {
         match effect {
             PoolEffect::Dial { socket, endpoint, wanted, timeout, limit } => {
                 let member = index_of(&endpoint.to_string()).filter(|index| *index < self.members.len()).unwrap_or(0);
-                let line = self.locks.lines.make(client, run, member);
+                let line = self.locks.lines.create(client, run, member);
                 opened.pool.dials.insert(socket, line);
                 self.invariants.counters.add("dials for spare connections", u64::from(!wanted.is_empty()));
                 self.send_on(line, true, Packet::Hello);
@@ -91,7 +91,7 @@ impl World {
                 ClerkEvent::Pool(socket, PoolEvent::Ended("the connection broke".to_owned()))
             }
             (_, Some(socket), Packet::Attached(answer)) => {
-                if answer.is_ok() && self.serving() != Some(index) {
+                if answer.is_ok() && self.active_primary() != Some(index) {
                     self.invariants.counters.hit("greetings accepted in an earlier view");
                 }
                 ClerkEvent::AttachedAt { socket, answer }

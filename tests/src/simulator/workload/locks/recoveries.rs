@@ -4,7 +4,7 @@ use lock_client::cores::RecoveryEffect;
 use lock_protocol::{RecoveryReport, RecoveryStep, RecoveryToken, SessionEnd, SessionId};
 use lock_server::machine::Op;
 
-use super::calls::{Asking, Caller};
+use super::calls::{CallRequest, Caller};
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
@@ -19,7 +19,7 @@ impl World {
             RecoveryEffect::Start(dead) => {
                 let (dead, token) = (dead.session, dead.token);
                 opened.hooks.insert((dead, token));
-                let wait = self.feature_dice.spread(self.plan.locks.features.hook_us);
+                let wait = self.feature_dice.log_uniform(self.plan.locks.features.hook_us);
                 self.schedule(wait, Event::Lock(LockEvent::Recovered { client, run, dead, token }));
                 self.invariants.counters.hit("recoveries begun");
             }
@@ -39,7 +39,7 @@ impl World {
         dead: SessionId,
         token: RecoveryToken,
     ) -> Check {
-        let fails = self.unsafe_now && self.feature_dice.chance(self.plan.locks.features.declines);
+        let fails = self.faults_enabled && self.feature_dice.chance(self.plan.locks.features.hook_fails);
         let it = &mut self.locks.clients[client];
         if it.run != run {
             return Ok(());
@@ -61,7 +61,7 @@ impl World {
 
     /// Whether an operator or a stranger should now interfere with what dead sessions left behind.
     pub(super) fn should_interfere(&mut self) -> bool {
-        self.feature_dice.chance(self.plan.locks.features.meddles)
+        self.feature_dice.chance(self.plan.locks.features.interferes)
     }
 
     /// A stranger reports on a recovery without having done anything, or ends its session.
@@ -84,6 +84,6 @@ impl World {
                 Op::End { session, end }
             }
         };
-        self.call(caller, Asking::Op(op));
+        self.call(caller, CallRequest::Op(op));
     }
 }

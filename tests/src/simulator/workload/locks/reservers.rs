@@ -12,7 +12,7 @@ use lock_protocol::{
 use lock_server::machine::{Limits, Op};
 
 use super::LockEvent;
-use super::calls::{Asking, CallAnswer, Caller};
+use super::calls::{CallAnswer, CallRequest, Caller};
 use super::feature_plan::draw_set;
 use crate::simulator::dice::Dice;
 use crate::simulator::plan::Plan;
@@ -44,7 +44,7 @@ pub(crate) struct ReservationPlan {
     /// The probability that a reservation request has each property.
     permits: u64,
     take_overs: u64,
-    long_terms: u64,
+    long_durations: u64,
     /// Maximum number of lock entries per identity.
     quota: Option<u64>,
 }
@@ -68,7 +68,7 @@ struct Agent {
     /// Whether the service has answered its first reservation or borrow request.
     is_announced: bool,
     token: Option<FencingToken>,
-    acts_left: u64,
+    calls_left: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl Plan {
             forces: *dice.pick(&[0, 10_000, 40_000]),
             permits: *dice.pick(&[0, 200_000, 700_000]),
             take_overs: *dice.pick(&[0, 100_000, 300_000]),
-            long_terms: *dice.pick(&[0, 0, 100_000]),
+            long_durations: *dice.pick(&[0, 0, 100_000]),
             quota: dice.chance(200_000).then(|| dice.between((16, 48))),
         });
         locks.clients = 0;
@@ -108,8 +108,8 @@ impl Plan {
         locks.jobs.marks = 0;
         locks.others.force /= 8;
         // A reservation only expires once the cluster has been active for its duration.
-        self.bootstraps_in_peace = true;
-        self.unsafe_us = self.unsafe_us.max(10_000_000);
+        self.bootstraps_without_faults = true;
+        self.fault_phase_us = self.fault_phase_us.max(10_000_000);
         if dice.chance(700_000) {
             self.fault_every_us = (300_000, 3_000_000);
         }
@@ -118,7 +118,7 @@ impl Plan {
 
 impl ReservationPlan {
     fn draw_duration(&self, dice: &mut Dice) -> Term {
-        if dice.chance(self.long_terms) {
+        if dice.chance(self.long_durations) {
             *dice.pick(&[Term::Forever, Term::Ms(30_000), Term::Ms(86_400_000)])
         } else {
             Term::Ms(dice.between(DURATION_MS))
@@ -160,30 +160,40 @@ impl ReservationPlan {
         let nonce = dice.number();
         let owner = *dice.pick(&OWNERS);
         let acts_left = dice.between((5, if role == Role::Taker { 40 } else { 12 }));
-        Agent { role, nonce, owner, take, acquire, session: None, is_announced: false, token: None, acts_left }
+        Agent {
+            role,
+            nonce,
+            owner,
+            take,
+            acquire,
+            session: None,
+            is_announced: false,
+            token: None,
+            calls_left: acts_left,
+        }
     }
 
-    fn asking(&self, owner: &str, call: ReservationCall) -> Asking {
-        Asking::Op(Op::Reservation { call, owner: owner.to_owned(), quota: self.quota })
+    fn call_request(&self, owner: &str, call: ReservationCall) -> CallRequest {
+        CallRequest::Op(Op::Reservation { call, owner: owner.to_owned(), quota: self.quota })
     }
 
     /// A call without a session, or `None` if the action belongs to a session.
-    fn draw_call(&self, dice: &mut Dice, names: &[LockName], known: &[Reservation]) -> Option<Asking> {
+    fn draw_call(&self, dice: &mut Dice, names: &[LockName], known: &[Reservation]) -> Option<CallRequest> {
         let anybody = *dice.pick(&OWNERS);
         if dice.chance(self.takes) {
-            return Some(self.asking(anybody, ReservationCall::Take(Box::new(self.draw_take(dice, names)))));
+            return Some(self.call_request(anybody, ReservationCall::Take(Box::new(self.draw_take(dice, names)))));
         }
         let known = dice.pick_or_none(known)?;
         let id = known.id;
         let owner = if dice.chance(100_000) { anybody } else { known.identity.as_str() };
         if dice.chance(self.extends) {
-            Some(self.asking(owner, ReservationCall::Extend { id, term: self.draw_duration(dice) }))
+            Some(self.call_request(owner, ReservationCall::Extend { id, term: self.draw_duration(dice) }))
         } else if dice.chance(self.frees) {
-            Some(self.asking(owner, ReservationCall::Free { id }))
+            Some(self.call_request(owner, ReservationCall::Free { id }))
         } else if dice.chance(self.forces) {
             let name = known.name.clone();
             let now = dice.chance(250_000);
-            Some(Asking::Op(match (known.token.filter(|_| dice.chance(700_000)), known.permit) {
+            Some(CallRequest::Op(match (known.token.filter(|_| dice.chance(700_000)), known.permit) {
                 (Some(token), None) => Op::ForceRelease(ForceRelease { name, token, now }),
                 (Some(token), Some(_)) => Op::ForcePermit(ForceRelease { name, token, now }),
                 (None, _) => Op::Evict { session: known.borrower.filter(|_| dice.chance(500_000)).unwrap_or(id), now },
@@ -196,21 +206,21 @@ impl ReservationPlan {
 
 impl Agent {
     /// The agent's next call. It learns of a grant by repeating its acquire.
-    fn act(&mut self, plan: &ReservationPlan, dice: &mut Dice) -> Asking {
-        self.acts_left -= 1;
+    fn next_call(&mut self, plan: &ReservationPlan, dice: &mut Dice) -> CallRequest {
+        self.calls_left -= 1;
         let Some(session) = self.session else { return self.open(dice) };
         let request = |number, command| {
-            Asking::Submission(Submission { session, floor: ACQUIRE, requests: vec![Request { number, command }] })
+            CallRequest::Submission(Submission { session, floor: ACQUIRE, requests: vec![Request { number, command }] })
         };
         let name = self.acquire.name().clone();
         match (self.role, self.token) {
-            _ if self.acts_left == 0 && dice.chance(800_000) => Asking::Op(Op::Close { session }),
+            _ if self.calls_left == 0 && dice.chance(800_000) => CallRequest::Op(Op::Close { session }),
             (Role::Taker, token) if !self.is_announced || token.is_some() || dice.chance(400_000) => {
                 let take = Take { session: Some(session), ..self.take.clone() };
-                plan.asking(self.owner, ReservationCall::Take(Box::new(take)))
+                plan.call_request(self.owner, ReservationCall::Take(Box::new(take)))
             }
             (Role::Borrower, _) if !self.is_announced => {
-                plan.asking(self.owner, ReservationCall::Borrow { session, holder: self.take.holder.clone() })
+                plan.call_request(self.owner, ReservationCall::Borrow { session, holder: self.take.holder.clone() })
             }
             (_, Some(_)) if self.acquire.is_for_permit() => {
                 request(RequestNumber(2), Command::ReleasePermit { name, acquire: ACQUIRE })
@@ -226,11 +236,11 @@ impl Agent {
         }
     }
 
-    fn open(&self, dice: &mut Dice) -> Asking {
+    fn open(&self, dice: &mut Dice) -> CallRequest {
         let lease_ms = *dice.pick(if self.role == Role::Taker { &[1_000, 3_000] } else { &[500, 1_000] });
         let open = Open { nonce: self.nonce.into(), lease_ms, identity: ClientIdentity::default() };
         let options = SessionOptions { lock_delay_ms: *dice.pick(&[0, 0, 0, 300]), recovery: None };
-        Asking::Op(Op::OpenAs { open: OpenWith { open, options }, owner: self.owner.to_owned(), quota: None })
+        CallRequest::Op(Op::OpenAs { open: OpenWith { open, options }, owner: self.owner.to_owned(), quota: None })
     }
 
     fn handle_answer(&mut self, answer: &CallAnswer) {
@@ -240,7 +250,7 @@ impl Agent {
                 self.is_announced = true;
             }
             // Some takers repeat their request, as they would after a lost answer.
-            CallAnswer::Reservation(_) if !self.nonce.is_multiple_of(4) => self.acts_left = self.acts_left.min(1),
+            CallAnswer::Reservation(_) if !self.nonce.is_multiple_of(4) => self.calls_left = self.calls_left.min(1),
             CallAnswer::Outcomes(outcomes) => {
                 if let [Outcome::Granted { token, .. } | Outcome::PermitGranted { token, .. }] = outcomes[..] {
                     self.token = Some(token);
@@ -255,7 +265,7 @@ impl World {
     pub(super) fn begin_reservers(&mut self) {
         let Some(plan) = self.plan.locks.reservations else { return };
         let floor = self.feature_dice.chance(500_000).then_some(1 << 50);
-        self.call(Caller::Operator, Asking::Op(Op::EnableLevel10 { floor }));
+        self.call(Caller::Operator, CallRequest::Op(Op::EnableLevel10 { floor }));
         for caller in 0..plan.callers {
             self.locks.reservers.agents.push(plan.draw_agent(&mut self.feature_dice, &self.locks.names, None));
             self.on_reserver(caller);
@@ -274,14 +284,14 @@ impl World {
         let names = &self.locks.names;
         let Reservers { agents, known } = &mut self.locks.reservers;
         let agent = &mut agents[caller];
-        if agent.acts_left == 0 {
+        if agent.calls_left == 0 {
             *agent = plan.draw_agent(dice, names, known.last());
         }
         let (nonce, asking) = match plan.draw_call(dice, names, known) {
             Some(asking) => (None, asking),
-            None => (Some(agent.nonce), agent.act(&plan, dice)),
+            None => (Some(agent.nonce), agent.next_call(&plan, dice)),
         };
-        if let Asking::Op(op @ Op::Reservation { .. }) = &asking {
+        if let CallRequest::Op(op @ Op::Reservation { .. }) = &asking {
             self.invariants.locks.reservations.note_sent(op, self.now);
         }
         self.call(Caller::Reserver(nonce), asking);
@@ -292,7 +302,7 @@ impl World {
         let Some(machine) = self.invariants.ledger.reference().locks() else { return };
         let mut all = machine.reservations("", false, None).entries.into_iter();
         if let Some(long) = all.find(|it| it.left_ms.is_none_or(|left_ms| left_ms > 2 * DURATION_MS.1)) {
-            self.call(Caller::Reserver(None), plan.asking(&long.identity, ReservationCall::Free { id: long.id }));
+            self.call(Caller::Reserver(None), plan.call_request(&long.identity, ReservationCall::Free { id: long.id }));
         }
     }
 

@@ -51,7 +51,7 @@ impl World {
         self.poke_users();
         let names = self.locks.names.len().min(self.plan.locks.probed_max);
         self.expect_settled("every lock can be had again", |world| {
-            world.locks.clients.iter().all(|client| client.probed >= names)
+            world.locks.clients.iter().all(|client| client.probed_locks >= names)
         })?;
         self.expect_settled("all recoveries end", |world| !world.invariants.locks.retained.awaits_recovery())?;
         self.expect_settled("each session of a connection is renewed", World::companions_are_served)?;
@@ -62,7 +62,7 @@ impl World {
             machine
                 .is_none_or(|machine| machine.session_count() == open * sessions && open == world.locks.clients.len())
         })?;
-        self.clients_rest = true;
+        self.clients_are_stopped = true;
         for client in 0..self.locks.clients.len() {
             let run = self.locks.clients[client].run;
             self.schedule(0, Event::Lock(LockEvent::Close(client, run)));
@@ -102,7 +102,7 @@ impl World {
                 State::Open(opened) => format!("{:?}", opened.session),
                 other => format!("{other:?}"),
             };
-            format!("\n  client {client}, probed {}: {state}{users}", it.probed)
+            format!("\n  client {client}, probed {}: {state}{users}", it.probed_locks)
         });
         clients.collect()
     }

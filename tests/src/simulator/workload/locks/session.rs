@@ -18,8 +18,8 @@ const REPEATED_AFTER_US: (u64, u64) = (100, 3_000_000);
 impl World {
     /// The member retries a call that was not answered in time, and both copies may arrive.
     fn repeat_notice(&mut self, line: LineId, packet: &Packet) {
-        if self.unsafe_now && self.lock_dice.chance(NOTICE_REPEATED) {
-            let wait = self.lock_dice.spread(REPEATED_AFTER_US);
+        if self.faults_enabled && self.lock_dice.chance(NOTICE_REPEATED) {
+            let wait = self.lock_dice.log_uniform(REPEATED_AFTER_US);
             self.schedule(wait, Event::Lock(LockEvent::Packet { line, at_member: false, packet: packet.clone() }));
         }
     }
@@ -70,7 +70,7 @@ impl World {
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
-        let Some(Opened { session, conduct, .. }) = it.opened_mut() else { return Ok(()) };
+        let Some(Opened { session, observed: conduct, .. }) = it.opened_mut() else { return Ok(()) };
         let answers = answer.iter().flat_map(|answer| &answer.renewed.answers);
         let renewed: Vec<_> = answers.filter_map(|(of, answer)| Some((*of, answer.as_ref().ok()?))).collect();
         let own = renewed.iter().filter(|(of, _)| *of == session.id());
@@ -95,7 +95,7 @@ impl World {
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
-        let Some(Opened { session, conduct, .. }) = it.opened_mut() else { return Ok(()) };
+        let Some(Opened { session, observed: conduct, .. }) = it.opened_mut() else { return Ok(()) };
         let own = all.iter().filter(|notices| notices.session == session.id());
         let notices: Vec<_> = own.flat_map(|own| own.notices.clone()).collect();
         if !notices.is_empty() {
@@ -112,14 +112,14 @@ impl World {
         if it.run != run {
             return Ok(());
         }
-        if it.looks_at.is_some_and(|at| at <= now) {
-            it.looks_at = None;
+        if it.next_check_at.is_some_and(|at| at <= now) {
+            it.next_check_at = None;
         }
         let clocks = it.clock.read(now);
         self.check_dead_guards(client)?;
         self.advance_client(client)?;
         self.check_dead_guards(client)?;
-        self.locks.clients[client].opened().map_or(Ok(()), |opened| opened.conduct.at_time(clocks))
+        self.locks.clients[client].opened().map_or(Ok(()), |opened| opened.observed.at_time(clocks))
     }
 
     pub(crate) fn on_hook_returned(&mut self, client: usize, run: ClientRun, call: HookCall) -> Check {
@@ -127,7 +127,7 @@ impl World {
             return Ok(());
         }
         self.advance_client(client)?;
-        let fails = self.unsafe_now && self.dice.chance(self.plan.locks.flush_fails);
+        let fails = self.faults_enabled && self.dice.chance(self.plan.locks.flush_fails);
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
@@ -140,7 +140,7 @@ impl World {
             self.schedule(HOOK_PAUSE_US, Event::Lock(LockEvent::Flushed { client, run, call }));
             return Ok(());
         }
-        opened.conduct.flushed(call.name(), call.token());
+        opened.observed.note_flushed(call.name(), call.token());
         call.end(&opened.session, clocks);
         self.advance_client(client)
     }
@@ -202,9 +202,9 @@ impl World {
         }
         let Some(next) = opened.session.next_ns() else { return Ok(()) };
         // The clerk's thread has the same minimum.
-        let wait = it.clock.until(now, next).max(1_000);
-        if it.looks_at.is_none_or(|planned| planned > now + wait) {
-            it.looks_at = Some(now + wait);
+        let wait = it.clock.time_until(now, next).max(1_000);
+        if it.next_check_at.is_none_or(|planned| planned > now + wait) {
+            it.next_check_at = Some(now + wait);
             self.schedule(wait, Event::Lock(LockEvent::Time { client, run }));
         }
         Ok(())
@@ -254,13 +254,13 @@ impl World {
             if let ClerkEffect::SubmitTickets { tickets, .. } = &effect { tickets.clone() } else { Vec::new() };
         match effect {
             ClerkEffect::Submit { batch, submission } | ClerkEffect::SubmitTickets { batch, submission, .. } => {
-                let Opened { session, conduct, .. } = opened;
-                conduct.submits(session, &submission)?;
+                let Opened { session, observed: conduct, .. } = opened;
+                conduct.check_submission(session, &submission)?;
                 self.invariants.sets_include_no_unflushed_lock(session, conduct, &submission)?;
                 self.send_to_member(service, Packet::Submit(batch, submission, tickets));
             }
             ClerkEffect::Attach(proofs) => {
-                if proofs.iter().any(|proof| proof.session == opened.session.id()) && opened.conduct.attaches() {
+                if proofs.iter().any(|proof| proof.session == opened.session.id()) && opened.observed.note_attach() {
                     self.invariants.counters.hit("sessions attached again");
                 }
                 self.send_to_member(service, Packet::Attach(proofs));
@@ -286,7 +286,7 @@ impl World {
                 }
             }
             ClerkEffect::Leave(socket) => {
-                opened.conduct.callback_is_alive();
+                opened.observed.callback_is_alive();
                 let line = opened.line.take().expect("the sessions have a connection to leave");
                 let kept = self.cancel_calls(line);
                 self.locks.clients[client].opened_mut().expect("it has a session").pool.open.insert(socket, kept);
@@ -312,8 +312,8 @@ impl World {
         let run = self.locks.next_run();
         self.locks.clients[client].die(run);
         self.record_guards(client);
-        if !self.clients_rest {
-            let away = self.dice.spread(self.plan.locks.away_us);
+        if !self.clients_are_stopped {
+            let away = self.dice.log_uniform(self.plan.locks.restart_delay_us);
             self.schedule(away, Event::Lock(LockEvent::Start(client)));
         }
     }

@@ -10,7 +10,7 @@ use lock_protocol::{
 use lock_server::machine::Op;
 
 use super::LockEvent;
-use super::calls::{Asking, CallAnswer, Caller};
+use super::calls::{CallAnswer, CallRequest, Caller};
 use super::feature_plan::draw_set;
 use crate::simulator::dice::Dice;
 use crate::simulator::world::{Event, World};
@@ -26,7 +26,7 @@ const FIRST_THROWAWAY_NUMBER: u64 = 1 << 40;
 #[derive(Debug, Default)]
 pub(crate) struct Stranger {
     /// Number of sessions that it has requested.
-    life: u64,
+    sessions_requested: u64,
     nonce: u128,
     session: Option<SessionId>,
     last_number: u64,
@@ -34,14 +34,14 @@ pub(crate) struct Stranger {
     wasted: u64,
     sent: Vec<Request>,
     /// A request to send after its cancel.
-    late: Option<Request>,
+    late_request: Option<Request>,
     held: Vec<(LockName, FencingToken)>,
 }
 
 impl Stranger {
     /// Number of sessions that it has requested.
     pub(super) fn sessions_requested(&self) -> u64 {
-        self.life
+        self.sessions_requested
     }
 
     fn next_number(&mut self) -> RequestNumber {
@@ -61,7 +61,7 @@ impl Stranger {
 
     /// Draws a new request, or repeats an old one.
     fn draw(&mut self, dice: &mut Dice, names: &[LockName]) -> Request {
-        if let Some(late) = self.late.take_if(|_| dice.chance(700_000)) {
+        if let Some(late) = self.late_request.take_if(|_| dice.chance(700_000)) {
             return late;
         }
         let name = draw_name(dice, names);
@@ -101,7 +101,7 @@ impl Stranger {
         };
         let name = command.name().clone();
         let acquire = self.next_number();
-        self.late = Some(Request { number: acquire, command });
+        self.late_request = Some(Request { number: acquire, command });
         Request { number: self.next_number(), command: Command::Cancel { name, acquire } }
     }
 
@@ -130,10 +130,10 @@ fn draw_name(dice: &mut Dice, names: &[LockName]) -> LockName {
 impl World {
     /// Performs a stranger's action, and schedules the next one.
     pub(crate) fn on_stranger(&mut self, stranger: usize) {
-        if !self.unsafe_now {
+        if !self.faults_enabled {
             return;
         }
-        let wait = self.lock_dice.spread(self.plan.locks.others.stranger_think_us);
+        let wait = self.lock_dice.log_uniform(self.plan.locks.others.stranger_think_us);
         self.schedule(wait, Event::Lock(LockEvent::Stranger(stranger)));
         let it = &mut self.locks.strangers[stranger];
         let Some(session) = it.session else { return self.stranger_opens(stranger) };
@@ -141,10 +141,10 @@ impl World {
             return self.stranger_interferes(stranger, session);
         }
         let it = &mut self.locks.strangers[stranger];
-        let caller = Caller::Stranger(stranger, it.life);
+        let caller = Caller::Stranger(stranger, it.sessions_requested);
         let dice = &mut self.lock_dice;
         let request = match dice.below(100) {
-            0 => return self.call(caller, Asking::Op(Op::Close { session })),
+            0 => return self.call(caller, CallRequest::Op(Op::Close { session })),
             1 => {
                 it.wasted += 1;
                 let command = Command::Acquire { name: draw_name(dice, &self.locks.names), mode: Mode::Shared };
@@ -164,22 +164,23 @@ impl World {
         let times = if dice.chance(3_000) { SUBMISSION_MAX_REQUESTS + 1 } else { 1 };
         let floor = RequestNumber(it.floor);
         let submission = Submission { session, floor, requests: vec![request; times] };
-        self.call(caller, Asking::Submission(submission));
+        self.call(caller, CallRequest::Submission(submission));
     }
 
     /// Reuses the last nonce if it did not open a session.
     fn stranger_opens(&mut self, stranger: usize) {
         let dice = &mut self.lock_dice;
         let it = &mut self.locks.strangers[stranger];
-        if it.life == 0 || dice.chance(300_000) {
-            let life = it.life + 1;
+        if it.sessions_requested == 0 || dice.chance(300_000) {
+            let life = it.sessions_requested + 1;
             let nonce = u128::from(dice.number()) << 64 | u128::from(dice.number());
-            *it = Stranger { life, nonce, last_number: 1, wasted: it.wasted, ..Stranger::default() };
+            *it =
+                Stranger { sessions_requested: life, nonce, last_number: 1, wasted: it.wasted, ..Stranger::default() };
         }
         let lease_ms = *dice.pick(&[0, 500, 1_000, 3_000, 4_000]);
         let times = *dice.pick(&[1, 1, 1, 200, 100_000]);
         let identity = ClientIdentity { client: "é".repeat(times), host: String::new(), pid: 1 };
-        let caller = Caller::Stranger(stranger, it.life);
+        let caller = Caller::Stranger(stranger, it.sessions_requested);
         let nonce = it.nonce;
         let open = Open { nonce, lease_ms, identity };
         let op = if self.should_interfere() {
@@ -188,18 +189,18 @@ impl World {
         } else {
             Op::Open(open)
         };
-        self.call(caller, Asking::Op(op));
+        self.call(caller, CallRequest::Op(op));
     }
 
     pub(super) fn on_stranger_answer(
         &mut self,
         stranger: usize,
         life: u64,
-        asking: Asking,
+        asking: CallRequest,
         answer: Result<CallAnswer, Refusal>,
     ) {
         let it = &mut self.locks.strangers[stranger];
-        if it.life != life {
+        if it.sessions_requested != life {
             return;
         }
         match (asking, answer) {
@@ -208,7 +209,7 @@ impl World {
             (_, Ok(CallAnswer::Recovery(RecoveryAnswer::Accepted))) => {
                 self.invariants.counters.hit("strangers whose turn it was to recover");
             }
-            (Asking::Submission(submission), Ok(CallAnswer::Outcomes(outcomes))) => {
+            (CallRequest::Submission(submission), Ok(CallAnswer::Outcomes(outcomes))) => {
                 for (request, outcome) in submission.requests.iter().zip(outcomes) {
                     match outcome {
                         Outcome::Granted { token, .. }

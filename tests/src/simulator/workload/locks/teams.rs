@@ -7,7 +7,7 @@ use lock_protocol::{Command, FencingToken, LockName, Nesting, OpenWith, Quota, S
 use lock_server::machine::Op;
 
 use super::LockEvent;
-use super::calls::{Asking, Caller};
+use super::calls::{CallRequest, Caller};
 use crate::simulator::dice::{Dice, MILLION};
 use crate::simulator::world::{Event, World};
 
@@ -43,7 +43,7 @@ impl TeamPlan {
         let dice = &mut Dice::new(seed.rotate_left(29));
         (seed % 4 == 3).then(|| TeamPlan {
             has_owners: dice.chance(850_000),
-            every_us: (10_000, dice.spread((50_000, 300_000))),
+            every_us: (10_000, dice.log_uniform((50_000, 300_000))),
             evicts: *dice.pick(&[10_000, 50_000, 200_000]),
             evicts_now: *dice.pick(&[0, 0, 300_000]),
             limits: *dice.pick(&[100_000, 300_000, 800_000]),
@@ -113,11 +113,11 @@ impl World {
 
     /// Performs the administrator's action, and schedules the next one.
     pub(super) fn on_administrator(&mut self) {
-        if !self.unsafe_now {
+        if !self.faults_enabled {
             return;
         }
         let Some(plan) = self.plan.locks.teams.clone() else { return };
-        let wait = self.feature_dice.spread(plan.every_us);
+        let wait = self.feature_dice.log_uniform(plan.every_us);
         self.schedule(wait, Event::Lock(LockEvent::Administrator));
         let session = self.draw_session();
         let parent = self.draw_session();
@@ -125,7 +125,7 @@ impl World {
         let name = dice.pick(&self.locks.names).clone();
         let op = match dice.below(8) {
             0..3 if !self.invariants.locks.has_level_7 && dice.chance(plan.raises) => {
-                return self.call(Caller::Operator, Asking::Op(Op::EnableLevel7));
+                return self.call(Caller::Operator, CallRequest::Op(Op::EnableLevel7));
             }
             _ if dice.chance(plan.raises) => return self.raise_tokens(),
             _ if dice.chance(plan.evicts) => Op::Evict { session, now: dice.chance(plan.evicts_now) },
@@ -141,7 +141,7 @@ impl World {
             }
             _ => return self.change_rules(&plan, name),
         };
-        self.call(Caller::Operator, Asking::Op(op));
+        self.call(Caller::Operator, CallRequest::Op(op));
     }
 
     /// Raises the tokens to a single clock's reading. A real server consults a majority of the clocks, but any floor
@@ -151,9 +151,9 @@ impl World {
         let floor = if dice.chance(MILLION / 4) {
             *dice.pick(&WRONG_CLOCKS_US)
         } else {
-            TODAY_US + self.now - dice.spread((1, 60_000_000))
+            TODAY_US + self.now - dice.log_uniform((1, 60_000_000))
         };
-        self.call(Caller::Operator, Asking::Op(Op::RaiseTokens { floor }));
+        self.call(Caller::Operator, CallRequest::Op(Op::RaiseTokens { floor }));
     }
 
     /// A new quota may be below the current usage.

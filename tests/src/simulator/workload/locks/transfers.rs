@@ -48,7 +48,7 @@ impl Plan {
     pub(crate) fn make_room_for_transfers(&mut self, seed: u64) {
         let locks = &mut self.locks;
         if locks.has_transfers && seed % 25 != 9 {
-            self.bootstraps_in_peace = true;
+            self.bootstraps_without_faults = true;
             self.fault_every_us = FAULT_EVERY_US;
             locks.fault_every_us = FAULT_EVERY_US;
             locks.shared /= 4;
@@ -62,7 +62,7 @@ impl Plan {
 
 impl World {
     fn uses_ticket(&mut self) -> bool {
-        self.plan.locks.has_transfers && self.unsafe_now && self.feature_dice.chance(TRANSFER_CHANCE)
+        self.plan.locks.has_transfers && self.faults_enabled && self.feature_dice.chance(TRANSFER_CHANCE)
     }
 
     /// Randomly starts transferring the user's guard. Returns false if the user keeps it.
@@ -74,7 +74,7 @@ impl World {
         let UserState::Has(held) = &mut it.state else { return false };
         let Some(one) = held.guards.pop() else { return false };
         it.attempt += 1;
-        let within_ms = self.feature_dice.spread(WITHIN_MS);
+        let within_ms = self.feature_dice.log_uniform(WITHIN_MS);
         let from = one.guard.token().0;
         let until = self.now + within_ms * 1_000 * MILLION / self.invariants.locks.rate_max.max(MILLION);
         let secret = TicketSecret(u128::from(self.feature_dice.number()).to_le_bytes());

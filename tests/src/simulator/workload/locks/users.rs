@@ -6,10 +6,10 @@ use lock_protocol::{LockName, LockSet, Mode};
 
 use super::feature_plan::draw_set;
 use super::pending::Pending;
-use super::vault::Ask;
+use super::vault::VaultRequest;
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
-use crate::simulator::invariants::lock_guards::Sight;
+use crate::simulator::invariants::lock_guards::ObservedGuard;
 use crate::simulator::world::{Event, World};
 
 /// Delay after a rejected acquire, in µs.
@@ -41,7 +41,7 @@ pub(crate) type PendingGuards = Pending<Option<Vec<LockGuard>>>;
 pub(crate) struct Held {
     pub(super) guards: Vec<HeldGuard>,
     /// The counter that the user read under the lock.
-    pub(super) read: Option<u64>,
+    pub(super) value_read: Option<u64>,
     pub(super) stage: Stage,
 }
 
@@ -49,16 +49,18 @@ pub(crate) struct Held {
 #[derive(Debug)]
 pub(super) struct HeldGuard {
     pub(super) guard: LockGuard,
-    sight: Sight,
+    observed: ObservedGuard,
     /// The true time until which the guard has reported being valid, in µs, or 0 if the user has not asked.
     guaranteed_until: u64,
 }
 
 impl Held {
     pub(super) fn new(guards: Vec<LockGuard>, stage: Stage) -> Self {
-        let guards =
-            guards.into_iter().map(|guard| HeldGuard { guard, sight: Sight::default(), guaranteed_until: 0 }).collect();
-        Held { guards, read: None, stage }
+        let guards = guards
+            .into_iter()
+            .map(|guard| HeldGuard { guard, observed: ObservedGuard::default(), guaranteed_until: 0 })
+            .collect();
+        Held { guards, value_read: None, stage }
     }
 
     fn is_valid(&self) -> bool {
@@ -68,9 +70,9 @@ impl Held {
 
 impl User {
     /// Its guards, and what the invariants have seen of each.
-    pub(crate) fn guards_mut(&mut self) -> impl Iterator<Item = (&LockGuard, &mut Sight)> {
+    pub(crate) fn guards_mut(&mut self) -> impl Iterator<Item = (&LockGuard, &mut ObservedGuard)> {
         let held = if let UserState::Has(held) = &mut self.state { held.guards.as_mut_slice() } else { &mut [] };
-        held.iter_mut().map(|held| (&held.guard, &mut held.sight))
+        held.iter_mut().map(|held| (&held.guard, &mut held.observed))
     }
 
     /// Its guards.
@@ -140,7 +142,7 @@ impl World {
     /// The locks that the user wants next, or `None` if it is resting.
     fn draw_locks(&mut self, client: usize, user: usize) -> Option<LockSet> {
         if self.locks.probing {
-            let probed = self.locks.clients[client].probed;
+            let probed = self.locks.clients[client].probed_locks;
             if user != 0 || probed >= self.plan.locks.probed_max {
                 return None;
             }
@@ -195,7 +197,7 @@ impl World {
         let run = it.run;
         let attempt = it.users[user].attempt;
         if !self.locks.probing && self.dice.chance(self.plan.locks.gives_up) {
-            let timeout = self.dice.spread(self.plan.locks.timeout_us);
+            let timeout = self.dice.log_uniform(self.plan.locks.timeout_us);
             self.schedule(timeout, Event::Lock(LockEvent::GiveUp { client, run, user, attempt }));
         }
     }
@@ -258,7 +260,7 @@ impl World {
         self.plan_lapse(client);
         for (name, grant) in grants {
             if let Some(opened) = self.locks.clients[client].opened_mut() {
-                opened.conduct.served(&name, grant)?;
+                opened.observed.note_served(&name, grant)?;
             }
             self.invariants.counters.hit("guards");
             self.check_guards(&name)?;
@@ -280,7 +282,7 @@ impl World {
         for held in &mut held.guards {
             let left_ns = self.mutation.valid_for(&held.guard).as_nanos() as u64;
             if left_ns > 0 {
-                held.guaranteed_until = now + it.clock.until(now, it.clock.read(now).boot_ns + left_ns);
+                held.guaranteed_until = now + it.clock.time_until(now, it.clock.read(now).boot_ns + left_ns);
             } else if held.guaranteed_until > now {
                 self.invariants.counters.hit("promises that outlived their guard");
             }
@@ -290,7 +292,7 @@ impl World {
     /// The user reads what a single exclusive lock protects, or merely holds its locks.
     fn user_enters_section(&mut self, client: usize, user: usize) {
         let uses = self.dice.chance(self.plan.locks.uses_vault);
-        let hold = self.dice.spread((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
+        let hold = self.dice.log_uniform((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
         let it = &mut self.locks.clients[client];
         let Some(session) = it.session() else { return };
         let run = it.run;
@@ -301,7 +303,7 @@ impl World {
                 let name = guard.name().clone();
                 let token = guard.token();
                 held.stage = Stage::Reads;
-                self.send_to_vault(Ask { client, run, user, attempt, name, session, token, write: None });
+                self.send_to_vault(VaultRequest { client, run, user, attempt, name, session, token, write: None });
             }
             _ => {
                 held.stage = Stage::Holds;
@@ -310,13 +312,13 @@ impl World {
         }
     }
 
-    pub(crate) fn on_vault_answer(&mut self, ask: &Ask, value: Option<u64>) {
-        let hold = self.dice.spread((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
+    pub(crate) fn on_vault_answer(&mut self, ask: &VaultRequest, value: Option<u64>) {
+        let hold = self.dice.log_uniform((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
         let Some(it) = self.user(ask.client, ask.run, ask.user, ask.attempt) else { return };
         let UserState::Has(held) = &mut it.state else { return };
-        held.read = if held.stage == Stage::Reads { value } else { None };
+        held.value_read = if held.stage == Stage::Reads { value } else { None };
         held.stage = Stage::Holds;
-        let wait = if held.read.is_some() { hold } else { 0 };
+        let wait = if held.value_read.is_some() { hold } else { 0 };
         self.schedule_user(ask.client, ask.user, wait);
     }
 
@@ -334,14 +336,23 @@ impl World {
             self.schedule_user(client, user, self.plan.locks.lease_ms * 100);
             return Ok(());
         }
-        if let Some(value) = held.read.take()
+        if let Some(value) = held.value_read.take()
             && is_valid
             && let [HeldGuard { guard, .. }] = held.guards.as_slice()
         {
             let name = guard.name().clone();
             let token = guard.token();
             held.stage = Stage::Writes;
-            self.send_to_vault(Ask { client, run, user, attempt, name, session, token, write: Some(value + 1) });
+            self.send_to_vault(VaultRequest {
+                client,
+                run,
+                user,
+                attempt,
+                name,
+                session,
+                token,
+                write: Some(value + 1),
+            });
             return Ok(());
         }
         if !is_valid {
@@ -352,9 +363,9 @@ impl World {
         }
         if self.locks.probing && user == 0 && is_valid {
             let it = &mut self.locks.clients[client];
-            let probed = self.locks.names.get(it.probed);
+            let probed = self.locks.names.get(it.probed_locks);
             let is_next = |(name, grant): (&LockName, GuardKey)| Some(name) == probed && grant.mode == Mode::Exclusive;
-            it.probed += usize::from(it.users[user].guards().any(is_next));
+            it.probed_locks += usize::from(it.users[user].guards().any(is_next));
         }
         self.user_rests(client, user, 0);
         self.advance_client(client)

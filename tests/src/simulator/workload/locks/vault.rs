@@ -21,7 +21,7 @@ pub(crate) struct Vault {
 
 /// A request to the store.
 #[derive(Clone, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct VaultRequest {
     pub(crate) client: usize,
     pub(crate) run: ClientRun,
     pub(crate) user: usize,
@@ -39,50 +39,51 @@ pub(crate) enum VaultEvent {
     /// The request is sent, if its process is still running.
     Depart {
         client: usize,
-        ask: Ask,
+        request: VaultRequest,
     },
     Arrive {
-        ask: Ask,
+        request: VaultRequest,
     },
     /// The number, or `None` if the token was rejected.
     Answer {
         client: usize,
-        ask: Ask,
+        request: VaultRequest,
         value: Option<u64>,
     },
 }
 
 impl World {
     /// Called when a user decides to send a request, which is sent a moment later.
-    pub(crate) fn send_to_vault(&mut self, ask: Ask) {
-        let descheduled = self.unsafe_now && self.dice.chance(30_000);
+    pub(crate) fn send_to_vault(&mut self, ask: VaultRequest) {
+        let descheduled = self.faults_enabled && self.dice.chance(30_000);
         let longest = self.plan.locks.lease_ms * 3_000;
-        let moment = if descheduled { self.dice.spread((1_000, longest)) } else { self.dice.below(300) };
-        let event = VaultEvent::Depart { client: ask.client, ask };
+        let moment = if descheduled { self.dice.log_uniform((1_000, longest)) } else { self.dice.below(300) };
+        let event = VaultEvent::Depart { client: ask.client, request: ask };
         self.schedule(moment, Event::Lock(LockEvent::Vault(event)));
     }
 
     pub(crate) fn on_vault(&mut self, event: VaultEvent) -> Check {
         match event {
-            VaultEvent::Depart { client, ask } => {
+            VaultEvent::Depart { client, request: ask } => {
                 if self.locks.clients[client].run == ask.run {
-                    let late = if self.dice.chance(30_000) { self.dice.spread((1_000, 2_000_000)) } else { 0 };
-                    let delay = self.dice.between(self.plan.locks.delay_us) + if self.unsafe_now { late } else { 0 };
-                    self.schedule(delay, Event::Lock(LockEvent::Vault(VaultEvent::Arrive { ask })));
+                    let late = if self.dice.chance(30_000) { self.dice.log_uniform((1_000, 2_000_000)) } else { 0 };
+                    let delay =
+                        self.dice.between(self.plan.locks.delay_us) + if self.faults_enabled { late } else { 0 };
+                    self.schedule(delay, Event::Lock(LockEvent::Vault(VaultEvent::Arrive { request: ask })));
                 }
             }
-            VaultEvent::Arrive { ask } => {
+            VaultEvent::Arrive { request: ask } => {
                 let value = self.handle_vault_request(&ask)?;
                 let delay = self.dice.between(self.plan.locks.delay_us);
-                let event = VaultEvent::Answer { client: ask.client, ask, value };
+                let event = VaultEvent::Answer { client: ask.client, request: ask, value };
                 self.schedule(delay, Event::Lock(LockEvent::Vault(event)));
             }
-            VaultEvent::Answer { ask, value, .. } => self.on_vault_answer(&ask, value),
+            VaultEvent::Answer { request: ask, value, .. } => self.on_vault_answer(&ask, value),
         }
         Ok(())
     }
 
-    fn handle_vault_request(&mut self, ask: &Ask) -> Result<Option<u64>, Violation> {
+    fn handle_vault_request(&mut self, ask: &VaultRequest) -> Result<Option<u64>, Violation> {
         let Some(vault) = self.locks.vaults.get_mut(&ask.name) else { return Ok(None) };
         let note = [20, ask.token.0, vault.value];
         self.trace.note(self.now, note, || format!("  the store of {} is asked: {ask:?}", ask.name));
@@ -91,7 +92,7 @@ impl World {
             let what =
                 if ask.write.is_some() { "writes stopped by their token" } else { "reads stopped by their token" };
             self.invariants.counters.hit(what);
-            self.invariants.refused_token(ask.session, &ask.name, ask.token)?;
+            self.invariants.rejected_token(ask.session, &ask.name, ask.token)?;
             return Ok(None);
         }
         vault.seen = Some((ask.token, ask.session));

@@ -10,7 +10,7 @@ use lock_server::primary::answers;
 use rsm::Rejection;
 
 use super::LockEvent;
-use super::calls::{Asking, CallAnswer, CallId, Caller};
+use super::calls::{CallAnswer, CallId, CallRequest, Caller};
 use super::handlers::CommandOrigin;
 use crate::simulator::dice::Dice;
 use crate::simulator::invariants::Check;
@@ -36,7 +36,7 @@ impl WatchPlan {
         let dice = &mut Dice::new(seed.rotate_left(53));
         let watchers = if dice.chance(250_000) { dice.between((1, 3)) as usize } else { 0 };
         let publishes = *dice.pick(&[0, 100_000, 400_000]);
-        WatchPlan { watchers, ask_every_us: (2_000, dice.spread((10_000, 2_000_000))), publishes }
+        WatchPlan { watchers, ask_every_us: (2_000, dice.log_uniform((10_000, 2_000_000))), publishes }
     }
 }
 
@@ -45,14 +45,14 @@ impl WatchPlan {
 pub(crate) struct Watcher {
     watching: Watching,
     /// Number of requests that it has sent.
-    asked: u64,
+    requests_sent: u64,
     /// Grants that it has seen.
     grants: Vec<(SessionId, LockName, FencingToken)>,
 }
 
 impl Watcher {
     pub(super) fn new(prefix: &str) -> Watcher {
-        Watcher { watching: Watching::new(prefix), asked: 0, grants: Vec::new() }
+        Watcher { watching: Watching::new(prefix), requests_sent: 0, grants: Vec::new() }
     }
 
     fn remember(&mut self, event: &WatchEvent) {
@@ -77,21 +77,21 @@ impl Watcher {
 impl World {
     /// Sends a watcher's request, and schedules the next one.
     pub(super) fn on_watcher(&mut self, watcher: usize) {
-        let wait = if self.unsafe_now {
-            self.feature_dice.spread(self.plan.locks.watches.ask_every_us)
+        let wait = if self.faults_enabled {
+            self.feature_dice.log_uniform(self.plan.locks.watches.ask_every_us)
         } else {
             CALM_POLL_INTERVAL_US
         };
         self.schedule(wait, Event::Lock(LockEvent::Watcher(watcher)));
         let publishes = self.plan.locks.watches.publishes;
-        if self.unsafe_now && self.feature_dice.chance(publishes) && self.publish(watcher) {
+        if self.faults_enabled && self.feature_dice.chance(publishes) && self.publish(watcher) {
             return;
         }
         let it = &mut self.locks.watchers[watcher];
-        it.asked += 1;
-        let caller = Caller::Watcher(watcher, it.asked);
+        it.requests_sent += 1;
+        let caller = Caller::Watcher(watcher, it.requests_sent);
         let question = it.watching.question();
-        self.call(caller, Asking::Watch(question));
+        self.call(caller, CallRequest::Watch(question));
     }
 
     fn publish(&mut self, watcher: usize) -> bool {
@@ -100,7 +100,7 @@ impl World {
         let number = self.feature_dice.below(1_000);
         let value = LockValue::new(format!("value {number}")).expect("a short text");
         let publish = Publish { session, name, token, number, value };
-        self.call(Caller::Publisher, Asking::Op(Op::Publish(publish)));
+        self.call(Caller::Publisher, CallRequest::Op(Op::Publish(publish)));
         true
     }
 
@@ -116,7 +116,7 @@ impl World {
                 let now = self.now;
                 let refusal = self.not_serving(index);
                 let Some(process) = self.members[index].process.as_mut() else { return };
-                let local = process.local(now);
+                let local = process.local_time(now);
                 let changes = process.edge.changes.fetch(&fetch.prefix, fetch.position, local);
                 let answer = if process.edge.serving { Ok(CallAnswer::Changes(changes)) } else { Err(refusal) };
                 self.answer_call(call, answer);
@@ -142,7 +142,7 @@ impl World {
         let Some(process) = self.members[index].process.as_mut().filter(|process| process.edge.serving) else {
             return Err(refusal);
         };
-        let local = process.local(now);
+        let local = process.local_time(now);
         let machine = process.replica.machine_mut().locks_mut();
         let changes = &mut process.edge.changes;
         let Some(machine) = machine else { return Err(refusal) };
@@ -153,7 +153,7 @@ impl World {
         let position = if read.watch { changes.watch(&read.prefix, local, || ()) } else { None };
         machine.watch(&read.prefix);
         let (locks, more) = machine.watched_page(&read.prefix, read.after.as_ref(), read.limit.min(2));
-        Ok(LocksPage { op: machine.applied(), locks, more, position })
+        Ok(LocksPage { op: machine.applied_op(), locks, more, position })
     }
 
     /// Delivers the answer to a watcher's request. Answers to earlier requests are ignored.
@@ -164,10 +164,10 @@ impl World {
         answer: Result<CallAnswer, Refusal>,
     ) -> Check {
         let it = &mut self.locks.watchers[watcher];
-        if it.asked != question {
+        if it.requests_sent != question {
             return Ok(());
         }
-        it.asked += 1;
+        it.requests_sent += 1;
         match answer {
             Ok(CallAnswer::Page(page)) => it.watching.on_page(page),
             Ok(CallAnswer::Changes(changes)) => {

@@ -54,17 +54,17 @@ pub struct Control {
     /// The members send the first version's welcome, which is too old for any client.
     pub is_first_version: AtomicBool,
     /// Number of is-in-use queries received from sessions that do not hold the lock.
-    pub questions: AtomicUsize,
+    pub in_use_queries: AtomicUsize,
     /// The id that the members send in their welcome. Each cluster starts with a different one.
     pub cluster: AtomicU64,
     /// Delay applied to every submission, in ms.
-    pub way_ms: AtomicU64,
+    pub submission_delay_ms: AtomicU64,
     /// Delay applied to every watch page and every page with values, in ms.
-    pub page_ms: AtomicU64,
+    pub page_delay_ms: AtomicU64,
     /// The spread announced in replies to keep-alives, in ms.
     pub spread_ms: AtomicU32,
     /// Prefixes whose changes clients have asked for.
-    pub fetched: Mutex<BTreeSet<String>>,
+    pub fetched_prefixes: Mutex<BTreeSet<String>>,
     /// Number of received submissions.
     pub submissions: AtomicUsize,
     /// Number of status requests received.
@@ -113,7 +113,7 @@ impl Control {
     }
 
     /// Number of executed ops, which is at least the last fencing token.
-    pub fn grants(&self) -> u64 {
+    pub fn op_count(&self) -> u64 {
         self.table.lock().ops
     }
 
@@ -126,7 +126,7 @@ impl Control {
     }
 
     async fn delay(&self) {
-        let way = Duration::from_millis(self.way_ms.load(Ordering::SeqCst));
+        let way = Duration::from_millis(self.submission_delay_ms.load(Ordering::SeqCst));
         if !way.is_zero() {
             tokio::time::sleep(way).await;
         }

@@ -50,7 +50,7 @@ impl Server {
             self.control.notify_all();
         }
         let table = self.control.table.lock();
-        if table.gone.contains(&keep_alive.session) {
+        if table.ended_sessions.contains(&keep_alive.session) {
             return Err(Refusal::SessionGone);
         }
         let notices = table
@@ -202,7 +202,7 @@ impl LockService for Server {
     }
 
     async fn read_locks(self, context: Context, read: ReadLocks) -> Result<LocksPage, Refusal> {
-        tokio::time::sleep(Duration::from_millis(self.control.page_ms.load(Ordering::SeqCst))).await;
+        tokio::time::sleep(Duration::from_millis(self.control.page_delay_ms.load(Ordering::SeqCst))).await;
         let ReadLocks { prefix, after, limit, watch } = read;
         match self.query(context, Query::Locks { prefix, after, limit }).await? {
             QueryAnswer::Locks { entries, more } => Ok(LocksPage {
@@ -217,7 +217,7 @@ impl LockService for Server {
 
     /// There are no changes.
     async fn fetch_changes(self, _: Context, fetch: FetchChanges) -> Result<Changes, Refusal> {
-        self.control.fetched.lock().insert(fetch.prefix);
+        self.control.fetched_prefixes.lock().insert(fetch.prefix);
         tokio::time::sleep(Duration::from_millis(fetch.wait_ms.into())).await;
         Ok(Changes::Next { events: Vec::new(), position: fetch.position })
     }
@@ -233,7 +233,7 @@ impl LockService for Server {
     async fn attach(self, _: Context, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
         self.check_primary()?;
         proofs.iter().for_each(|proof| self.control.attach(proof.session, self.mailbox.clone()));
-        Ok(proofs.iter().map(|proof| !self.control.table.lock().gone.contains(&proof.session)).collect())
+        Ok(proofs.iter().map(|proof| !self.control.table.lock().ended_sessions.contains(&proof.session)).collect())
     }
 
     async fn retired_renew(self, _: Context, _: Vec<KeepAlive>) -> Result<(), Refusal> {
@@ -257,7 +257,7 @@ impl LockService for Server {
         let table = self.control.table.lock();
         let mut holders = table.locks.get(set.first()).into_iter().flat_map(|entry| &entry.holders);
         if !holders.any(|((holder, ..), _)| *holder == session) {
-            self.control.questions.fetch_add(1, Ordering::SeqCst);
+            self.control.in_use_queries.fetch_add(1, Ordering::SeqCst);
         }
         Ok(false)
     }

@@ -54,7 +54,7 @@ pub(super) struct Table {
     permits: BTreeSet<(SessionId, RequestNumber)>,
     executed: BTreeMap<(SessionId, RequestNumber), Outcome>,
     pub(super) sessions: BTreeMap<u128, (SessionId, u64)>,
-    pub(super) gone: BTreeSet<SessionId>,
+    pub(super) ended_sessions: BTreeSet<SessionId>,
 }
 
 impl Table {
@@ -77,7 +77,7 @@ impl Table {
     }
 
     pub(super) fn execute(&mut self, session: SessionId, request: &Request) -> Outcome {
-        if self.gone.contains(&session) {
+        if self.ended_sessions.contains(&session) {
             return Outcome::SessionGone;
         }
         let number = request.number;
@@ -207,7 +207,7 @@ impl Table {
     }
 
     pub(super) fn end(&mut self, session: SessionId) {
-        self.gone.insert(session);
+        self.ended_sessions.insert(session);
         let names: Vec<LockName> = self.locks.keys().cloned().collect();
         for name in names {
             if let Some(entry) = self.locks.get_mut(&name) {

@@ -28,7 +28,7 @@ fn problems(store: &Store) -> Vec<String> {
 /// Generates one mount's commands, with an upgrade somewhere among them.
 fn commands(random: &mut Pcg64) -> Vec<Vec<u8>> {
     let mount = MountId(1);
-    let join = Command::Join(Join { locks: LOCKS, session: 1, place: Place::default(), time: Time::default() });
+    let join = Command::Join(Join { lock_cluster: LOCKS, session: 1, place: Place::default(), time: Time::default() });
     let mut commands = vec![join, Command::Extents { member: 1, copy: 1 }];
     let mut files = Vec::new();
     for number in 1..60 {
@@ -99,7 +99,7 @@ fn run(seed: u64, apply: fn(&mut Store, u64, &[u8]) -> Vec<u8>) -> Result<(), St
     }
     let objects = |store: &Store| store.image().range(keys::OBJECTS, keys::EXTENTS).collect::<Vec<_>>();
     let state = |store: &Store| {
-        (objects(store), store.image().extents().collect::<Vec<_>>(), store.head().clone(), store.used())
+        (objects(store), store.image().extents().collect::<Vec<_>>(), store.head().clone(), store.space_used())
     };
     if state(&store) == state(&reference) { Ok(()) } else { Err(format!("seed {seed}: the states differ")) }
 }
@@ -114,7 +114,7 @@ fn y10_answers_hashes_and_state_do_not_depend_on_checkpoints_and_crashes() {
 #[test]
 fn y9_a_member_that_repeats_the_ops_in_its_database_is_caught() {
     fn apply_again(store: &mut Store, op: u64, command: &[u8]) -> Vec<u8> {
-        store.progress.included = op - 1;
+        store.progress.included_op = op - 1;
         store.apply(op, command)
     }
     assert!((0..200).any(|seed| run(seed, apply_again).is_err()));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::model::service::Marker;
-use crate::store::state::checkpoints::{Disk, Saved};
+use crate::store::state::checkpoints::{Disk, HeadRow};
 use crate::store::state::machine::Store;
 use crate::store::state::rows::{Base, Changes, Order, RowIterator};
 
@@ -65,7 +65,7 @@ impl MemoryDisk {
 impl Disk for MemoryDisk {
     fn open(&mut self, marker: Marker) -> Option<Arc<dyn Base>> {
         let table = self.0.lock().0.clone();
-        Saved::read(&table).ok()?.marker().includes(marker).then(|| Arc::new(table) as _)
+        HeadRow::read(&table).ok()?.marker().includes(marker).then(|| Arc::new(table) as _)
     }
 
     fn prepare(&mut self, marker: Marker) -> bool {

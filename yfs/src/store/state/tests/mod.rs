@@ -47,7 +47,7 @@ impl Script {
     }
 
     fn join(&mut self, session: u64) -> MountId {
-        let join = Join { locks: LOCKS, session, place: Place::default(), time: Time::default() };
+        let join = Join { lock_cluster: LOCKS, session, place: Place::default(), time: Time::default() };
         match self.run(&Command::Join(join)) {
             Ok(Done::Joined(mount)) => mount,
             other => panic!("{other:?}"),
@@ -75,9 +75,9 @@ fn file(links: u32) -> Inode {
         links,
         size: 0,
         device: 0,
-        accessed: Time::default(),
-        modified: Time::default(),
-        changed: Time::default(),
+        accessed_at: Time::default(),
+        modified_at: Time::default(),
+        changed_at: Time::default(),
         extra: Extra::None,
     }
 }
@@ -91,7 +91,7 @@ fn name(text: &str) -> Name {
 }
 
 fn entry(ino: Ino) -> Entry {
-    Entry { ino, kind: FileType::RegularFile.as_raw_mode(), place: ino.0 }
+    Entry { ino, kind: FileType::RegularFile.as_raw_mode(), position: ino.0 }
 }
 
 fn write(ino: Ino, bytes: &[u8]) -> Change {

@@ -40,7 +40,7 @@ struct Host {
     run: u64,
     lines: u8,
     /// Number of records that the store has confirmed.
-    written: u64,
+    confirmed_records: u64,
 }
 
 /// A bug injected around the store, to prove that the final check can fail.
@@ -58,7 +58,7 @@ struct World {
     script: Script,
     hosts: Vec<Host>,
     /// The host that takes the next step.
-    active: usize,
+    active_host: usize,
     /// Each lock's actual holder: the host and its session.
     locks: BTreeMap<Ino, (usize, u64)>,
     next_token: Token,
@@ -74,7 +74,7 @@ struct World {
     /// The newest token under which each file was read.
     claimed: BTreeMap<Ino, Token>,
     /// Number of records that were confirmed after a replay.
-    replayed: usize,
+    replayed_records: usize,
     /// Whether a replay stopped at a record that had no conflict.
     has_needless_loss: bool,
 }
@@ -91,7 +91,7 @@ impl World {
             random: Pcg64Mcg::seed_from_u64(seed),
             script,
             hosts: (0..MOUNTS).map(|_| Host::default()).collect(),
-            active: 0,
+            active_host: 0,
             locks: BTreeMap::new(),
             next_token: 1,
             next_session: 1,
@@ -100,7 +100,7 @@ impl World {
             crashed: BTreeSet::new(),
             lost: BTreeSet::new(),
             claimed: BTreeMap::new(),
-            replayed: 0,
+            replayed_records: 0,
             has_needless_loss: false,
         }
     }
@@ -112,9 +112,9 @@ impl World {
     fn step(&mut self) {
         // A host takes several steps in a row, so that it writes its log several times under one lock.
         if self.below(6) == 0 {
-            self.active = self.below(MOUNTS);
+            self.active_host = self.below(MOUNTS);
         }
-        let host = self.active;
+        let host = self.active_host;
         let ino = Ino(2 + self.below(FILES as usize) as u64);
         if self.hosts[host].mount.is_none() {
             return self.join(host);
@@ -154,7 +154,7 @@ impl World {
         let text: Vec<u8> = lines.iter().flat_map(|(mount, line)| [*mount as u8, *line]).collect();
         let clear = Change::Clear { ino, from: 0, to: u64::MAX };
         let changed = Time { seconds: self.history.values().map(Vec::len).sum::<usize>() as i64 + 1, nanoseconds: 0 };
-        let update = Change::Update(ino, Inode { changed, ..file(1) });
+        let update = Change::Update(ino, Inode { changed_at: changed, ..file(1) });
         state.log.push((record(&[(ino, *token)], vec![clear, write(ino, &text), update]), line));
         self.history.entry(ino).or_default().push(line);
     }
@@ -200,7 +200,7 @@ impl World {
         if state.log.is_empty() {
             return None;
         }
-        let number = state.written + 1;
+        let number = state.confirmed_records + 1;
         let records: Vec<Record> = state.log.iter().take(count).map(|(record, _)| record.clone()).collect();
         let count = records.len();
         let command = if state.is_replaying {
@@ -218,8 +218,8 @@ impl World {
         match sent {
             Some((count, Ok(_))) => {
                 state.log.drain(..count);
-                state.written += count as u64;
-                self.replayed += if state.is_replaying { count } else { 0 };
+                state.confirmed_records += count as u64;
+                self.replayed_records += if state.is_replaying { count } else { 0 };
                 state.is_replaying &= !state.log.is_empty();
             }
             Some((_, Err(denial))) => {
@@ -232,7 +232,7 @@ impl World {
 
     /// Crashes the host. Its last commit may still be in flight.
     fn crash(&mut self, host: usize) {
-        let Host { mount, session, log, written, run, .. } = std::mem::take(&mut self.hosts[host]);
+        let Host { mount, session, log, confirmed_records: written, run, .. } = std::mem::take(&mut self.hosts[host]);
         let records = log.into_iter().map(|(record, _)| record).collect();
         self.network.extend(mount.map(|mount| Command::Commit { mount, number: written + 1, records }));
         self.crashed.insert(run);
@@ -241,7 +241,8 @@ impl World {
 
     /// The host notices that its session has ended, and opens the next one.
     fn resume(&mut self, host: usize, is_refused: bool) {
-        let Host { mount, session, mut log, written, run, lines, .. } = std::mem::take(&mut self.hosts[host]);
+        let Host { mount, session, mut log, confirmed_records: written, run, lines, .. } =
+            std::mem::take(&mut self.hosts[host]);
         self.recover(session);
         self.join(host);
         let executed = self.script.run(&Command::CountExecuted(mount.expect("it had a mount")));
@@ -265,7 +266,7 @@ impl World {
 
     /// Removes the mount from the store, then frees its locks. A live host notices this on its next request.
     fn recover(&mut self, session: u64) {
-        self.script.run(&Command::Remove { locks: LOCKS, session }).expect("removed");
+        self.script.run(&Command::Remove { lock_cluster: LOCKS, session }).expect("removed");
         self.locks.retain(|_, (_, holder)| *holder != session);
     }
 
@@ -297,7 +298,11 @@ impl World {
                 return Err(format!("line {line} of run {mount} was executed, replayed and reported as lost"));
             }
         }
-        if self.has_needless_loss { Err("a record without a conflict was lost".into()) } else { Ok(self.replayed) }
+        if self.has_needless_loss {
+            Err("a record without a conflict was lost".into())
+        } else {
+            Ok(self.replayed_records)
+        }
     }
 }
 

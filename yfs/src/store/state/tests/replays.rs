@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::model::ranges::{Kind, Owner, RangeLock, Ranges};
-use crate::model::service::{Ask, StoreAnswer};
+use crate::model::service::{Query, StoreAnswer};
 use crate::store::state::answers::answer;
-use crate::store::state::checkpoints::Saved;
+use crate::store::state::checkpoints::HeadRow;
 
 const FILE: Ino = Ino(2);
 
@@ -14,18 +14,18 @@ fn after_removal() -> (Script, MountId) {
     let mount = script.join(1);
     script.commit(mount, 1, vec![record(&[(FILE, 1)], vec![Change::Create(FILE, file(1))])]).expect("created");
     assert_eq!(script.run(&Command::CountExecuted(mount)), Ok(Done::Executed(None)), "the number is not final");
-    script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
+    script.run(&Command::Remove { lock_cluster: LOCKS, session: 1 }).expect("removed");
     (script, mount)
 }
 
 #[test]
 fn the_executed_record_count_survives_a_checkpoint_but_not_a_new_lock_service() {
     let (mut script, mount) = after_removal();
-    let saved = Saved::new(script.op, script.store.head(), script.store.image()).encode();
-    assert_eq!((saved[0], &Saved::decode(&saved).expect("decoded").head()), (4, script.store.head()));
-    script.store.head = Saved::decode(&saved).expect("decoded").head();
+    let saved = HeadRow::new(script.op, script.store.head(), script.store.image()).encode();
+    assert_eq!((saved[0], &HeadRow::decode(&saved).expect("decoded").head()), (4, script.store.head()));
+    script.store.head = HeadRow::decode(&saved).expect("decoded").head();
     assert_eq!(script.run(&Command::CountExecuted(mount)), Ok(Done::Executed(Some(1))));
-    let join = Join { locks: LOCKS + 1, session: 1, place: Place::default(), time: Time::default() };
+    let join = Join { lock_cluster: LOCKS + 1, session: 1, place: Place::default(), time: Time::default() };
     script.run(&Command::Join(join)).expect("joined");
     assert_eq!(script.run(&Command::CountExecuted(mount)), Ok(Done::Executed(None)));
 }
@@ -43,7 +43,7 @@ fn a_change_to_a_removed_file_stops_a_replay_unless_the_file_was_already_unlinke
 }
 
 fn stored_locks(script: &Script) -> Ranges {
-    match answer(script.store.head(), script.store.image(), vec![Ask::Inode(FILE)]).and_then(|mut all| all.pop()) {
+    match answer(script.store.head(), script.store.image(), vec![Query::Inode(FILE)]).and_then(|mut all| all.pop()) {
         Some(StoreAnswer::Inode(Some(found))) => found.ranges,
         other => panic!("{other:?}"),
     }
@@ -60,7 +60,7 @@ fn can_reclaim_lock(is_confirmed: bool, rival_byte: Option<u64>) -> bool {
     if is_confirmed {
         script.commit(ended, 1, own.clone()).expect("locked");
     }
-    script.run(&Command::Remove { locks: LOCKS, session: 2 }).expect("removed");
+    script.run(&Command::Remove { lock_cluster: LOCKS, session: 2 }).expect("removed");
     if let Some(byte) = rival_byte {
         let mut ranges = stored_locks(&script);
         if ranges.conflict(&lock(rival, byte)).is_some() {

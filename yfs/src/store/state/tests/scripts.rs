@@ -14,7 +14,7 @@ use crate::model::blocks::start_of;
 use crate::model::change::BucketAddress;
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX};
 use crate::model::patches::{Patched, Patches};
-use crate::model::service::{Ask, StoreAnswer};
+use crate::model::service::{Query, StoreAnswer};
 
 pub(super) const FILE: Ino = Ino(2);
 
@@ -58,7 +58,7 @@ fn y2_a_change_under_a_stale_lock_is_rejected_after_another_mount_has_read_the_f
 #[test]
 fn y3_a_removed_mount_changes_nothing() {
     let (mut script, mount) = with_file();
-    script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
+    script.run(&Command::Remove { lock_cluster: LOCKS, session: 1 }).expect("removed");
     let late = script.commit(mount, 2, vec![record(&[(FILE, 5)], vec![write(FILE, b"late")])]);
     assert_eq!(late, Err(Denial::Fenced));
     assert_eq!(script.run(&Command::Reserve { mount, count: 1 }), Err(Denial::Fenced));
@@ -75,7 +75,7 @@ fn y4_an_unlinked_file_exists_until_the_last_mount_closes_it() {
     script.commit(first, 3, vec![unlinked]).expect("unlinked");
     script.commit(first, 4, note(Change::Close(FILE))).expect("closed");
     assert_eq!(script.data(FILE), b"x", "the second mount has it open");
-    script.run(&Command::Remove { locks: LOCKS, session: 2 }).expect("the second mount has crashed");
+    script.run(&Command::Remove { lock_cluster: LOCKS, session: 2 }).expect("the second mount has crashed");
     assert!(script.store.image().inode(FILE).is_none());
     assert_eq!(script.data(FILE), b"");
 }
@@ -126,14 +126,14 @@ fn y6_only_mounts_that_use_the_bucket_can_join_a_store_with_one() {
             region: String::new(),
         })
     };
-    let join = Join { locks: LOCKS, session: 2, place: Place::default(), time: Time::default() };
+    let join = Join { lock_cluster: LOCKS, session: 2, place: Place::default(), time: Time::default() };
     script.run(&Command::Upgrade { id: 1 }).expect("upgraded");
     assert!(script.run(&address("a", "1")).is_err() && script.run(&Command::JoinWithBucket(join.clone())).is_err());
-    script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
+    script.run(&Command::Remove { lock_cluster: LOCKS, session: 1 }).expect("removed");
     script.run(&address("a", "1")).expect("there is no mount");
     assert!(script.run(&address("b", "1")).is_err() && script.run(&Command::Join(join.clone())).is_err());
     let Ok(Done::Joined(new)) = script.run(&Command::JoinWithBucket(join)) else { panic!("refused") };
-    script.run(&Command::Remove { locks: LOCKS, session: 2 }).expect("removed");
+    script.run(&Command::Remove { lock_cluster: LOCKS, session: 2 }).expect("removed");
     script.run(&address("a", "2")).expect("the endpoint can change");
     assert_eq!([old, new].map(|mount| script.store.head().is_in_bucket(ExtentId { mount, number: 1 })), [false, true]);
 }
@@ -150,7 +150,7 @@ fn y11_an_extent_is_needed_until_no_record_can_refer_to_it() {
     let refer = Change::Refer { ino: FILE, first: 0, count: 4, extent: ExtentId { mount, number: 2 }, copies: vec![1] };
     script.commit(mount, 2, vec![record(&[(FILE, 5)], vec![refer])]).expect("executed");
     assert_eq!(needed(&script), [false, true, true, true]);
-    script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
+    script.run(&Command::Remove { lock_cluster: LOCKS, session: 1 }).expect("removed");
     assert_eq!(needed(&script), [false, true, false, true]);
     script.run(&Command::Upgrade { id: 1 }).and_then(|_| script.run(&Command::Pin(5))).expect("a backup runs");
     assert_eq!(needed(&script), [true; 4]);
@@ -162,7 +162,7 @@ fn y11_an_extent_is_needed_until_no_record_can_refer_to_it() {
 fn blocks_in_the_database_and_in_mostly_unused_extents_are_untidy() {
     let (mut script, mount) = with_file();
     let mut untidy_after = |changes: Vec<Change>| {
-        drop(records::make(&mut script.store.image, record(&[(FILE, 5)], changes), 0));
+        drop(records::apply_changes(&mut script.store.image, record(&[(FILE, 5)], changes), 0));
         space::untidy_pieces(script.store.image(), FILE, 0)
     };
     let refer =
@@ -180,9 +180,10 @@ fn blocks_in_the_database_and_in_mostly_unused_extents_are_untidy() {
 #[test]
 fn a_new_lock_service_is_rejected_until_old_mounts_are_gone_and_then_its_locks_count_as_newer() {
     let (mut script, _) = with_file();
-    let join = |session| Command::Join(Join { locks: 8, session, place: Place::default(), time: Time::default() });
+    let join =
+        |session| Command::Join(Join { lock_cluster: 8, session, place: Place::default(), time: Time::default() });
     assert_eq!(script.run(&join(1)), Err(Denial::OtherLocks));
-    script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
+    script.run(&Command::Remove { lock_cluster: LOCKS, session: 1 }).expect("removed");
     let Ok(Done::Joined(mount)) = script.run(&join(1)) else { panic!("not accepted") };
     // A new lock service's tokens start over at 1.
     let changed = script.commit(mount, 1, vec![record(&[(FILE, 1)], vec![write(FILE, b"x")])]);
@@ -219,7 +220,7 @@ fn a_window_with_the_maximum_number_of_patches_can_be_read() {
         let patched = Patched { extent: ExtentId { mount, number: 1 }, index, patches: patches.clone() };
         script.store.image.set(Key::new(FILE, Part::Block(index)), Some(Object::Patched(patched)));
     }
-    let ask = Ask::PatchedBlocks { ino: FILE, first: 0, count: BLOCKS_MAX };
+    let ask = Query::PatchedBlocks { ino: FILE, first: 0, count: BLOCKS_MAX };
     assert!(answers::answer(script.store.head(), script.store.image(), vec![ask]).is_some());
 }
 
@@ -268,7 +269,7 @@ proptest! {
         let stored: Vec<u8> = (100..104).flat_map(|fill| [fill; BLOCK_BYTES]).collect();
         let mut expected = stored.clone();
         let refer = Change::Refer { ino: FILE, first: 0, count: 4, extent, copies: Vec::new() };
-        drop(records::make(image, record(&[(FILE, 5)], vec![refer]), 0));
+        drop(records::apply_changes(image, record(&[(FILE, 5)], vec![refer]), 0));
         for (fill, (start, length, clears)) in (1..).zip(edits) {
             let from = start * STEP;
             let to = (start + length).min(16) * STEP;
@@ -284,7 +285,7 @@ proptest! {
             let blocks = image.blocks(FILE, 0, 4);
             let mut whole = vec![0; 4 * BLOCK_BYTES];
             for (number, block) in &blocks {
-                let under = block.place().map_or(&[][..], |(_, index)| &stored[index as usize * BLOCK_BYTES..][..BLOCK_BYTES]);
+                let under = block.extent_location().map_or(&[][..], |(_, index)| &stored[index as usize * BLOCK_BYTES..][..BLOCK_BYTES]);
                 let bytes = match block {
                     Block::Here(bytes) => bytes.to_vec(),
                     Block::In(..) => under.to_vec(),
@@ -293,8 +294,8 @@ proptest! {
                 whole[*number as usize * BLOCK_BYTES..][..bytes.len()].copy_from_slice(&bytes);
             }
             prop_assert!(whole == expected);
-            let used = blocks.iter().filter(|(_, block)| block.place().is_some()).count();
-            prop_assert_eq!(image.extent_use(extent).map(|it| (it.used, it.blocks)), (used > 0).then_some((used as u32, 4)));
+            let used = blocks.iter().filter(|(_, block)| block.extent_location().is_some()).count();
+            prop_assert_eq!(image.extent_use(extent).map(|it| (it.used_blocks, it.total_blocks)), (used > 0).then_some((used as u32, 4)));
             prop_assert_eq!((image.dropped.len(), image.block_count(FILE) as usize), (usize::from(used == 0), blocks.len()));
         }
     }
@@ -319,7 +320,7 @@ proptest! {
                 };
             }
             let image = &mut script.store.image;
-            drop(records::make(image, record(&[(FILE, 5)], vec![change]), 0));
+            drop(records::apply_changes(image, record(&[(FILE, 5)], vec![change]), 0));
             let table = |first: u32, end: u32| -> Vec<(u32, Block)> {
                 (first..end).filter_map(|block| Some((block, expected[block as usize].clone()?))).collect()
             };
@@ -332,7 +333,7 @@ proptest! {
                 let found = (from..30).find(|block| expected[*block as usize].is_some() == wants_data);
                 prop_assert_eq!(space::seek(image, FILE, from, wants_data), StoreAnswer::Sought(found));
             }
-            let extents: BTreeSet<ExtentId> = expected.iter().flatten().filter_map(|block| Some(block.place()?.0)).collect();
+            let extents: BTreeSet<ExtentId> = expected.iter().flatten().filter_map(|block| Some(block.extent_location()?.0)).collect();
             prop_assert_eq!(image.extents().collect::<BTreeSet<_>>(), extents);
         }
     }

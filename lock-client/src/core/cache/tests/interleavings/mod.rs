@@ -38,7 +38,7 @@ struct Client {
     live: bool,
     connection: Connection,
     /// The highest token whose release was sent.
-    released: FencingToken,
+    highest_released_token: FencingToken,
     served: usize,
     left: usize,
     /// The mode in which each set wants the lock.
@@ -53,7 +53,7 @@ struct World {
     now_ns: u64,
     asked: usize,
     /// The number of acquires that arrived before the release of their client's grant.
-    overtaking: usize,
+    overtaking_acquires: usize,
 }
 
 impl Client {
@@ -78,7 +78,7 @@ impl World {
             flushing: None,
             live: true,
             connection: 0,
-            released: FencingToken(0),
+            highest_released_token: FencingToken(0),
             served: 0,
             left: 0,
             sets: BTreeMap::new(),
@@ -90,7 +90,7 @@ impl World {
             messages: Vec::new(),
             now_ns: 0,
             asked: 0,
-            overtaking: 0,
+            overtaking_acquires: 0,
         }
     }
 
@@ -103,7 +103,7 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Serve { waiter, guard } => {
-                    assert!(guard.token > client.released, "L13: a user gets a released token");
+                    assert!(guard.token > client.highest_released_token, "L13: a user gets a released token");
                     client.served += 1;
                     client.waiting.retain(|(_, waiting)| *waiting != waiter);
                     client.users.push((guard.mode, guard.term, guard.token));
@@ -217,7 +217,7 @@ impl World {
         if let Some(batch) = self.clients[at].outbox.take() {
             for request in &batch.requests {
                 if let Command::Release { token, .. } = request.command {
-                    self.clients[at].released = self.clients[at].released.max(token);
+                    self.clients[at].highest_released_token = self.clients[at].highest_released_token.max(token);
                 }
             }
             let connection = self.clients[at].connection;
@@ -239,7 +239,7 @@ impl World {
             Message::Answer(at, id, answers) => {
                 self.clients[at].outbox.on_answered(id);
                 for (number, outcome) in answers {
-                    self.overtaking += usize::from(matches!(outcome, Outcome::AlreadyHeld { .. }));
+                    self.overtaking_acquires += usize::from(matches!(outcome, Outcome::AlreadyHeld { .. }));
                     self.step(at, |lock, step| lock.on_outcome(number, outcome, step));
                 }
             }
@@ -368,7 +368,7 @@ fn users_never_conflict_and_every_waiter_is_eventually_served() {
             world.random_step();
         }
         world.run_until_quiescent(seed);
-        overtaking += world.overtaking;
+        overtaking += world.overtaking_acquires;
     }
     assert!(overtaking >= 50, "only {overtaking} acquires have overtaken a release");
 }

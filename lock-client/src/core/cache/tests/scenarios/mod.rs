@@ -39,7 +39,7 @@ fn c1_a_revoke_loses_a_trial_but_going_idle_does_not() {
     };
     let rest = |script: &mut Script| {
         script.now_ns += crate::core::cache::acquisitions::HOT_IDLE_NS;
-        script.step(|lock, step| lock.cool(FencingToken(5), step));
+        script.step(|lock, step| lock.check_hot_grant(FencingToken(5), step));
     };
     assert_eq!(result_of(|script| _ = script.revoke(5, None)), Some(false));
     assert_eq!(result_of(rest), None);

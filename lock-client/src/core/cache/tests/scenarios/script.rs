@@ -85,7 +85,7 @@ impl Script {
         while let Some(batch) = self.outbox.take() {
             self.outbox.on_answered(batch.id);
             all.extend(batch.requests.into_iter().map(|request| {
-                let has_ticket = self.outbox.tickets.uses.contains_key(&request.number);
+                let has_ticket = self.outbox.tickets.unanswered_requests.contains_key(&request.number);
                 let text = match request.command {
                     Command::Acquire { .. } if has_ticket => "claim".to_owned(),
                     Command::Release { token, requeue: None, .. } if has_ticket => format!("transfer {token}"),

@@ -124,7 +124,9 @@ fn a_cancelled_claim_is_withdrawn_if_it_was_not_sent() {
     let mut client = Script::new();
     let id = claim(&mut client, 'c', 1);
     client.leave(id);
-    assert!(client.sent().is_empty() && client.lock.is_unknown() && client.outbox.tickets.uses.is_empty());
+    assert!(
+        client.sent().is_empty() && client.lock.is_unknown() && client.outbox.tickets.unanswered_requests.is_empty()
+    );
 }
 
 #[test]

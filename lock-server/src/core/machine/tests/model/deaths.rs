@@ -26,16 +26,16 @@ pub(super) struct ModelRecovery {
     /// The sessions that have been tried in this round.
     tried: BTreeSet<u64>,
     /// The session assigned to the recovery, the op that assigned it, and the assignment's deadline in µs.
-    turn: Option<(u64, u64, u64)>,
+    assignment: Option<(u64, u64, u64)>,
     /// Start of the next round, in µs.
-    again_us: Option<u64>,
+    next_round_us: Option<u64>,
     declined: bool,
 }
 
 impl Model {
     /// Ends a session, and decides which locks it retains. Returns the locks that are freed immediately while others
     /// are retained, because an operator had forcibly released them.
-    pub(super) fn die(&mut self, id: u64, end: Option<SessionEnd>) -> Vec<ModelEntry> {
+    pub(super) fn end_session(&mut self, id: u64, end: Option<SessionEnd>) -> Vec<ModelEntry> {
         let op_us = self.now_us;
         let exclusive = self.held.iter().filter(|held| held.session == id && held.mode == Mode::Exclusive);
         let exclusive: Vec<ModelEntry> = exclusive.cloned().collect();
@@ -75,18 +75,18 @@ impl Model {
     }
 
     pub(super) fn report(&mut self, report: &RecoveryReport) -> Reply {
-        if !self.alive(report.session.0) {
+        if !self.is_live(report.session.0) {
             return Reply::SessionGone;
         }
         let until_us = self.now_us + TIMEOUT_US;
         let right = (report.session.0, report.token.0);
         let Some(recovery) = self.recovery(report.dead.0) else { return Reply::Recovery(RecoveryAnswer::NotAssigned) };
-        if recovery.turn.map(|(to, token, _)| (to, token)) != Some(right) {
+        if recovery.assignment.map(|(to, token, _)| (to, token)) != Some(right) {
             return Reply::Recovery(RecoveryAnswer::NotAssigned);
         }
         match report.step {
-            RecoveryStep::Progress => recovery.turn = Some((right.0, right.1, until_us)),
-            RecoveryStep::Declined => (recovery.turn, recovery.declined) = (None, true),
+            RecoveryStep::Progress => recovery.assignment = Some((right.0, right.1, until_us)),
+            RecoveryStep::Declined => (recovery.assignment, recovery.declined) = (None, true),
             RecoveryStep::Recovered => {
                 let now_us = self.now_us;
                 let retained = self.session(report.dead.0).retained.as_mut().expect("it is recovered");
@@ -108,7 +108,7 @@ impl Model {
                 .retained
                 .as_ref()
                 .and_then(|retained| retained.recovery.as_ref())
-                .is_some_and(|recovery| recovery.turn.is_none())
+                .is_some_and(|recovery| recovery.assignment.is_none())
         };
         let mut group = self.sessions.iter().filter(is_of);
         group.clone().all(|session| session.dead) && group.any(waits)
@@ -127,24 +127,24 @@ impl Model {
             let mates =
                 live.iter().filter(|mate| mate.group.as_ref().map(|of| &of.name) == group.as_ref().map(|of| &of.name));
             let mates: BTreeSet<u64> = mates.map(|mate| mate.id).collect();
-            recovery.turn.take_if(|(to, _, until_us)| !mates.contains(to) || *until_us <= now_us);
-            let is_due = recovery.again_us.take_if(|again_us| *again_us <= now_us).is_some();
-            if recovery.turn.is_some() {
+            recovery.assignment.take_if(|(to, _, until_us)| !mates.contains(to) || *until_us <= now_us);
+            let is_due = recovery.next_round_us.take_if(|again_us| *again_us <= now_us).is_some();
+            if recovery.assignment.is_some() {
                 continue;
             }
-            let is_put_off = (recovery.declined || recovery.again_us.is_some()) && !is_due;
+            let is_put_off = (recovery.declined || recovery.next_round_us.is_some()) && !is_due;
             let mut next = mates.difference(&recovery.tried).next().copied();
             if next.is_none() && !is_put_off {
                 recovery.tried.clear();
                 next = mates.first().copied();
             }
             if std::mem::take(&mut recovery.declined) && next.is_none() {
-                recovery.again_us = (!mates.is_empty()).then_some(now_us + TIMEOUT_US);
+                recovery.next_round_us = (!mates.is_empty()).then_some(now_us + TIMEOUT_US);
             }
             if let Some(to) = next {
                 recovery.tried.insert(to);
-                recovery.turn = Some((to, op, now_us + TIMEOUT_US));
-                recovery.again_us = None;
+                recovery.assignment = Some((to, op, now_us + TIMEOUT_US));
+                recovery.next_round_us = None;
             }
         }
     }
@@ -183,7 +183,7 @@ impl Model {
             delay_left_ms: retained.until_us.saturating_sub(self.now_us) / 1000,
             recovery: retained.recovery.as_ref().map(|recovery| PendingRecovery {
                 group: session.group.as_ref().expect("it has a group").name.clone(),
-                by: recovery.turn.map(|(to, token, until_us)| Recoverer {
+                by: recovery.assignment.map(|(to, token, until_us)| Recoverer {
                     session: SessionId(to),
                     token: RecoveryToken(token),
                     patience_ms: (until_us - self.now_us) / 1000,

@@ -14,7 +14,7 @@ impl Model {
             return Reply::Refused(if waits { AWAITING_RECOVERY_REASON } else { AWAITING_DELAY_REASON }.into());
         }
         let is_meant =
-            |held: &&ModelEntry| held.name == force.name && held.token == force.token.0 && self.alive(held.session);
+            |held: &&ModelEntry| held.name == force.name && held.token == force.token.0 && self.is_live(held.session);
         let mut grants: Vec<ModelEntry> = self.held.iter().filter(is_meant).cloned().collect();
         grants.sort_by_key(|grant| grant.session);
         for grant in &grants {

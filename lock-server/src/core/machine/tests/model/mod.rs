@@ -66,13 +66,13 @@ fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
         }
         bytes.truncate(bytes.len() - random.below(3).min(bytes.len() as u64) as usize);
         number += 1;
-        let before = (round % 100 == 0).then(|| (run.primary.snapshot(), run.primary.applied, run.primary.hash));
+        let before = (round % 100 == 0).then(|| (run.primary.snapshot(), run.primary.applied_op, run.primary.hash));
         let reply = Reply::decode(&run.primary.apply(number, &bytes)).expect("a reply");
         if let Some((snapshot, applied, hash)) = before
             && reply == Reply::Malformed
         {
             // Every op changes these two.
-            run.primary.applied = applied;
+            run.primary.applied_op = applied;
             run.primary.hash = hash;
             assert!(run.primary.snapshot() == snapshot, "{bytes:?} has changed the state");
         }
@@ -107,7 +107,7 @@ fn a_corrupted_snapshot_is_rejected_or_gives_a_consistent_state() {
                 assert_eq!(again.restore(&machine.snapshot()), Ok(()));
                 assert_eq!(again.digest(), machine.digest());
                 for number in 1..60 {
-                    machine.apply(machine.applied() + number % 3, &run.any_op().encode());
+                    machine.apply(machine.applied_op() + number % 3, &run.any_op().encode());
                 }
             }
         }

@@ -57,8 +57,8 @@ fn entries_executed_again_change_nothing_and_are_answered_as_replayed() {
         let mut live = Machine::new(LIMITS);
         for _ in 0..400 {
             run.step();
-            commands.push(run.last.encode());
-            live.apply(commands.len() as u64, &run.last.encode());
+            commands.push(run.last_op.encode());
+            live.apply(commands.len() as u64, &run.last_op.encode());
             if run.random.one_in(40) {
                 snapshots.push((commands.len(), live.snapshot()));
             }
@@ -73,7 +73,7 @@ fn entries_executed_again_change_nothing_and_are_answered_as_replayed() {
             // Replays the log from an entry before the snapshot, and then again from a later entry.
             for at in (first..commands.len()).chain(again..commands.len()) {
                 let op = at as u64 + 1;
-                let before = restored.applied();
+                let before = restored.applied_op();
                 let reply = restored.apply(op, &commands[at]);
                 let is_replayed = Reply::decode(&reply) == Ok(Reply::Replayed);
                 assert_eq!(is_replayed, op <= before, "seed {seed}, op {op} at {before}");

@@ -8,7 +8,7 @@ use lock_protocol::{
 };
 
 use super::LIMITS;
-use super::reference::{Model, ModelEntry, cap_us, limit, no_entries_left};
+use super::reference::{Model, ModelEntry, cap_us, limit_reached, no_entries_left};
 use super::run::Run;
 use crate::core::machine::{Op, Reply};
 
@@ -48,7 +48,7 @@ impl Model {
         while let Some(at) = self.permits.iter().position(|permit| permit.name == *name && permit.waits())
             && let ModelPermit { session, acquire, token, size, .. } = self.permits[at]
             && let Some(slot) = self.slot_for(name, size)
-            && self.alive(session)
+            && self.is_live(session)
         {
             self.permits[at].slot = Some(slot);
             let notice = Notice::PermitGranted { acquire: RequestNumber(acquire), token: FencingToken(token), slot };
@@ -70,7 +70,7 @@ impl Model {
             return Outcome::NoPermit;
         }
         if self.permits.iter().filter(|permit| permit.session == session).count() as u64 >= LIMITS.waiters_per_session {
-            return limit("permits that a session holds or waits for", LIMITS.waiters_per_session);
+            return limit_reached("permits that a session holds or waits for", LIMITS.waiters_per_session);
         }
         if !self.has_room_for(PERMIT_ENTRIES) {
             return no_entries_left();
@@ -112,7 +112,7 @@ impl Model {
         let is_it = |permit: &ModelPermit| {
             (permit.token, &permit.name) == (force.token.0, &force.name)
                 && permit.slot.is_some()
-                && self.alive(permit.session)
+                && self.is_live(permit.session)
         };
         let Some(at) = self.permits.iter().position(is_it) else { return Reply::Forced(Vec::new()) };
         let ModelPermit { session, acquire, forced_until_us, .. } = self.permits[at];
@@ -147,7 +147,7 @@ impl Model {
         let is_it = |held: &ModelEntry| {
             (held.session, held.token, &held.name, held.mode) == (session.0, token.0, name, Mode::Exclusive)
         };
-        if !self.held.iter().any(is_it) || !self.alive(session.0) || self.forced(session.0, name).is_some() {
+        if !self.held.iter().any(is_it) || !self.is_live(session.0) || self.forced(session.0, name).is_some() {
             return Marked::NotHeld;
         }
         match self.marks.get(name) {
@@ -264,7 +264,7 @@ impl Run {
                 self.permit_view.insert(key, event.permit.slot);
             }
         }
-        assert_eq!(self.permit_view, expected, "after {:?}", self.last);
+        assert_eq!(self.permit_view, expected, "after {:?}", self.last_op);
         for session in self.model.sessions.iter().filter(|session| !session.dead) {
             let forced = self.model.permits.iter().filter(|permit| permit.session == session.id);
             let forced = forced.filter(|permit| permit.forced_until_us.is_some());

@@ -3,7 +3,7 @@
 use lock_protocol::{FencingToken, LockName, LockSet, Outcome};
 
 use super::LIMITS;
-use super::reference::{Model, ModelEntry, PLACE_ENTRIES, limit, no_entries_left};
+use super::reference::{Model, ModelEntry, PLACE_ENTRIES, limit_reached, no_entries_left};
 
 impl Model {
     /// Makes the grants that follow a change to one lock: first its queue, then all lock sets.
@@ -39,11 +39,11 @@ impl Model {
         let is_single = |entry: &ModelEntry| entry.name == *name && entry.set.is_none();
         while let Some(at) = self.queue.iter().position(is_single).filter(|&at| self.is_next(at)) {
             let head = self.queue[at].clone();
-            if self.alive(head.session) && !self.fits(&head) {
+            if self.is_live(head.session) && !self.fits(&head) {
                 return;
             }
             self.queue.remove(at);
-            if self.alive(head.session) {
+            if self.is_live(head.session) {
                 self.grant(head);
             }
         }
@@ -51,7 +51,7 @@ impl Model {
 
     /// A lock set that can be granted. Sweeps remove those of dead sessions.
     fn next_set(&self) -> Option<u64> {
-        let mut sets = self.queue.iter().filter(|entry| self.alive(entry.session)).filter_map(|entry| entry.set);
+        let mut sets = self.queue.iter().filter(|entry| self.is_live(entry.session)).filter_map(|entry| entry.set);
         sets.find(|set| {
             let mut places = self.queue.iter().enumerate().filter(|(_, entry)| entry.set == Some(*set));
             places.all(|(at, wish)| self.fits(wish) && self.is_next(at))
@@ -88,10 +88,10 @@ impl Model {
             return no_entries_left();
         }
         if outside(&[self.held.clone(), self.queue.clone()].concat()) as u64 > LIMITS.locks_per_session {
-            return limit("locks of a session", LIMITS.locks_per_session);
+            return limit_reached("locks of a session", LIMITS.locks_per_session);
         }
         if outside(&self.queue) as u64 > LIMITS.waiters_per_session {
-            return limit("queues in which a session waits", LIMITS.waiters_per_session);
+            return limit_reached("queues in which a session waits", LIMITS.waiters_per_session);
         }
         for (name, _) in set.iter() {
             self.confirm(id, name);

@@ -78,7 +78,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub(super) fn alive(&self, id: u64) -> bool {
+    pub(super) fn is_live(&self, id: u64) -> bool {
         self.sessions.iter().any(|session| session.id == id && !session.dead)
     }
 
@@ -133,8 +133,8 @@ impl Model {
     }
 
     fn end(&mut self, id: u64, end: SessionEnd) -> Reply {
-        if self.alive(id) {
-            let forced = self.die(id, Some(end));
+        if self.is_live(id) {
+            let forced = self.end_session(id, Some(end));
             for grant in &forced {
                 self.drop_held(grant.session, &grant.name);
             }
@@ -185,14 +185,14 @@ impl Model {
         let due = |session: &&ModelSession| !session.dead && session.deadline_us <= self.now_us;
         let due: Vec<u64> = self.sessions.iter().filter(due).map(|session| session.id).collect();
         let expired = due.len() as u64;
-        let forced: Vec<ModelEntry> = due.into_iter().flat_map(|id| self.die(id, None)).collect();
+        let forced: Vec<ModelEntry> = due.into_iter().flat_map(|id| self.end_session(id, None)).collect();
         for grant in &forced {
             self.drop_held(grant.session, &grant.name);
         }
         let mut gone = Vec::new();
         let mut forced = BTreeSet::new();
         for (id, floor) in keep_alives {
-            if self.alive(id.0) {
+            if self.is_live(id.0) {
                 let now_us = self.now_us;
                 let session = self.session(id.0);
                 session.deadline_us = session.deadline_us.max(now_us + session.lease_us);
@@ -249,7 +249,7 @@ impl Model {
     }
 
     fn request(&mut self, id: u64, floor: u64, request: &Request) -> Outcome {
-        if !self.alive(id) {
+        if !self.is_live(id) {
             return Outcome::SessionGone;
         }
         let number = request.number.0;
@@ -264,7 +264,7 @@ impl Model {
             return if place == Outcome::Gone { Outcome::BelowFloor } else { place };
         }
         if number - session.floor >= LIMITS.request_window {
-            return limit("request numbers above the session's floor", LIMITS.request_window);
+            return limit_reached("request numbers above the session's floor", LIMITS.request_window);
         }
         let done = session.done.iter().find(|(done, _)| *done == number).map(|(_, done)| done.clone());
         let mut command = request.command.clone();
@@ -341,7 +341,7 @@ impl Model {
                     return Outcome::AlreadyHeld { token: FencingToken(held.token), mode: held.mode };
                 }
                 if waits.is_some() {
-                    return limit("acquires of a session in one lock's queue", 1);
+                    return limit_reached("acquires of a session in one lock's queue", 1);
                 }
                 self.acquire(id, number, &name, *mode)
             }
@@ -373,7 +373,7 @@ impl Model {
                 if held.is_none_or(|held| held.token != token.0) {
                     return Outcome::NotHeld;
                 }
-                let has_room = self.waiting(id) < LIMITS.waiters_per_session && self.has_room_for(PLACE_ENTRIES);
+                let has_room = self.wait_count(id) < LIMITS.waiters_per_session && self.has_room_for(PLACE_ENTRIES);
                 self.drop_held(id, &name);
                 let again = if has_room { requeue.map(|mode| self.join(id, number, &name, mode)) } else { None };
                 Outcome::Released { requeued: again.and_then(requeued) }
@@ -439,15 +439,15 @@ impl Model {
             <= LIMITS.entries
     }
 
-    fn waiting(&self, id: u64) -> u64 {
+    fn wait_count(&self, id: u64) -> u64 {
         self.queue.iter().filter(|waiter| waiter.session == id).count() as u64
     }
 
     fn acquire(&mut self, id: u64, number: u64, name: &LockName, mode: Mode) -> Outcome {
-        let waiting = self.waiting(id);
+        let waiting = self.wait_count(id);
         let holding = self.held.iter().filter(|held| held.session == id).count() as u64;
         if holding + waiting >= LIMITS.locks_per_session {
-            return limit("locks of a session", LIMITS.locks_per_session);
+            return limit_reached("locks of a session", LIMITS.locks_per_session);
         }
         let in_the_way = self.queue.iter().any(|other| other.name == *name)
             || self.held.iter().any(|held| held.name == *name && !held.mode.is_compatible_with(mode));
@@ -455,7 +455,7 @@ impl Model {
             return no_entries_left();
         }
         if in_the_way && waiting >= LIMITS.waiters_per_session {
-            return limit("queues in which a session waits", LIMITS.waiters_per_session);
+            return limit_reached("queues in which a session waits", LIMITS.waiters_per_session);
         }
         self.join(id, number, name, mode)
     }
@@ -476,7 +476,7 @@ impl Model {
 
     pub(super) fn revokes(&self) -> Vec<Revoke> {
         let mut revokes = Vec::new();
-        for held in self.held.iter().filter(|held| self.alive(held.session)) {
+        for held in self.held.iter().filter(|held| self.is_live(held.session)) {
             let waiters = || self.queue.iter().filter(|waiter| waiter.name == held.name);
             let target = match () {
                 () if waiters().any(|waiter| waiter.mode == Mode::Exclusive) => None,
@@ -507,9 +507,9 @@ pub(super) fn cap_us(lease_us: u64) -> u64 {
 }
 
 pub(super) fn no_entries_left() -> Outcome {
-    limit("what all sessions hold, wait for and are answered", LIMITS.entries)
+    limit_reached("what all sessions hold, wait for and are answered", LIMITS.entries)
 }
 
-pub(super) fn limit(what: &str, limit: u64) -> Outcome {
+pub(super) fn limit_reached(what: &str, limit: u64) -> Outcome {
     Outcome::LimitReached { limit: format!("{what}: at most {limit}") }
 }

@@ -19,14 +19,14 @@ pub(super) struct Run {
     pub(super) random: Random,
     pub(super) primary: Machine,
     /// The last op.
-    pub(super) last: Op,
+    pub(super) last_op: Op,
     pub(super) backup: Machine,
     pub(super) model: Model,
     pub(super) nonces: u128,
     pub(super) numbers: BTreeMap<u64, u64>,
     pub(super) sent: Vec<Op>,
     pub(super) cancelled: BTreeSet<(u64, u64, LockName)>,
-    pub(super) asked: Vec<Revoke>,
+    pub(super) known_revokes: Vec<Revoke>,
     pub(super) before: Vec<LockEntry>,
     /// What a watcher knows from the changes.
     view: BTreeMap<LockName, WatchedLock>,
@@ -50,14 +50,14 @@ impl Run {
         Run {
             random: Random(seed),
             primary,
-            last: Op::Sweep,
+            last_op: Op::Sweep,
             backup: Machine::new(LIMITS),
             model: Model::default(),
             nonces: 0,
             numbers: BTreeMap::new(),
             sent: Vec::new(),
             cancelled: BTreeSet::new(),
-            asked: Vec::new(),
+            known_revokes: Vec::new(),
             before: Vec::new(),
             view: BTreeMap::new(),
             is_slow: seed % 2 == 1,
@@ -78,7 +78,7 @@ impl Run {
 
     pub(super) fn any_op(&mut self) -> Op {
         // Sometimes end a session whose lock an operator has just forcibly released.
-        if matches!(self.last, Op::ForceRelease(_))
+        if matches!(self.last_op, Op::ForceRelease(_))
             && let Some(forced) = self.model.forced.last().map(|forced| forced.grant.session)
             && self.random.one_in(2)
         {
@@ -244,7 +244,7 @@ impl Run {
 
     pub(super) fn step(&mut self) {
         let op = self.any_op();
-        self.last = op.clone();
+        self.last_op = op.clone();
         let repeated = self.is_executed(&op);
         let mut executed = op.clone();
         if let Some(bug) = self.bug {
@@ -317,7 +317,7 @@ impl Run {
             for holder in &entry.holders {
                 let old = before.iter().any(|old| old.session == holder.session && old.token == holder.token);
                 assert!(old || holder.token.0 == op, "a new grant has the number of its op: {entry:?}");
-                assert!(old || self.model.alive(holder.session.0), "granted to a dead session: {entry:?}");
+                assert!(old || self.model.is_live(holder.session.0), "granted to a dead session: {entry:?}");
             }
         }
         for held in self.model.held.iter().filter(|held| held.token == op) {
@@ -337,7 +337,7 @@ impl Run {
             }
         }
         let view: Vec<WatchedLock> = self.view.values().cloned().collect();
-        assert_eq!(view, self.watched(), "after op {op}: {:?}", self.last);
+        assert_eq!(view, self.watched(), "after op {op}: {:?}", self.last_op);
         for lock in &view {
             for held in &lock.holders {
                 let of_model =
@@ -403,7 +403,7 @@ impl Run {
                     // releases its session's locks, and the set may then wait for them. An op that cleans up after
                     // several dead sessions can remove a waiter after the grant.
                     let waits = self.model.has_conflicting_waiter(&name, held.mode);
-                    let is_last_word = match &self.last {
+                    let is_last_word = match &self.last_op {
                         Op::Request { request, .. } => !matches!(request.command, Command::AcquireAll { .. }),
                         _ => waits,
                     };
@@ -434,7 +434,7 @@ impl Run {
         self.model.granted.sort_by_key(by_name);
         assert_eq!(granted, self.model.granted);
         let asked = self.model.revokes();
-        for revoke in asked.iter().filter(|revoke| !self.asked.contains(revoke)) {
+        for revoke in asked.iter().filter(|revoke| !self.known_revokes.contains(revoke)) {
             assert!(
                 told.contains(revoke) || widely_held.contains(&revoke.name),
                 "{revoke:?} is new, and no effect reports it"
@@ -446,7 +446,7 @@ impl Run {
             let rest = self.primary.revokes_after(of_one[0].session, Some(&of_one[0].name), 2);
             assert!(of_one[1..].starts_with(&rest) && rest.len() == 2.min(of_one.len() - 1));
         }
-        self.asked = asked;
+        self.known_revokes = asked;
     }
 
     /// All outstanding revokes, read page by page and sorted as in the model.

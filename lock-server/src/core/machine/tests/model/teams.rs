@@ -53,7 +53,7 @@ fn l37_no_owner_exceeds_a_quota_and_usage_is_the_same_after_a_restart() {
         let mut parts = Vec::new();
         for number in 1..=1_000 {
             run.step();
-            let op = to_revision_6(run.last.clone(), &machine, &mut random).encode();
+            let op = to_revision_6(run.last_op.clone(), &machine, &mut random).encode();
             assert_eq!(machine.apply(number, &op), restarting.apply(number, &op));
             restarting.restore(&restarting.snapshot()).expect("own snapshot");
             assert_eq!(

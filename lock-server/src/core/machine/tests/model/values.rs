@@ -8,7 +8,7 @@ impl Model {
     pub(super) fn publish(&mut self, publish: &Publish) -> Published {
         let Publish { session, name, token, number, value } = publish;
         let is_it = |held: &ModelEntry| (held.session, held.token, &held.name) == (session.0, token.0, name);
-        let is_held = self.held.iter().any(is_it) && self.alive(session.0) && self.forced(session.0, name).is_none();
+        let is_held = self.held.iter().any(is_it) && self.is_live(session.0) && self.forced(session.0, name).is_none();
         if !is_held {
             return Published::NotHeld;
         }

@@ -36,7 +36,7 @@ fn snapshots_in_both_formats_round_trip_byte_for_byte() {
     for (snapshot, op, hash) in [(v3(), V3_OP, V3_HASH), (bytes(V6), V6_OP, V6_HASH)] {
         let mut machine = Machine::default();
         machine.restore(&snapshot).expect("a snapshot");
-        assert_eq!((machine.applied(), machine.hash()), (op, hash));
+        assert_eq!((machine.applied_op(), machine.hash()), (op, hash));
         assert!(machine.snapshot() == snapshot, "members of another release would see another state");
     }
 }
@@ -50,10 +50,13 @@ fn a_state_from_a_snapshot_in_format_3_continues_where_it_stopped() {
     let [one, two] = [SessionId(1), SessionId(2)];
     assert_eq!((script.holders("alone"), script.waiters("alone")), (vec![one], vec![two]));
     assert_eq!(script.holders("shared"), vec![one, two]);
-    let again = script.number(one, 1, Command::Acquire { name: name("alone"), mode: X });
+    let again = script.request_with_number(one, 1, Command::Acquire { name: name("alone"), mode: X });
     assert_eq!(token(&again), FencingToken(4), "a repeated request gets the same answer");
-    let released =
-        script.number(one, 9, Command::Release { name: name("alone"), token: FencingToken(4), requeue: None });
+    let released = script.request_with_number(
+        one,
+        9,
+        Command::Release { name: name("alone"), token: FencingToken(4), requeue: None },
+    );
     assert_eq!(released, Outcome::Released { requeued: None });
     assert_eq!(script.holders("alone"), vec![two]);
     while script.machine.needs_sweep() {
@@ -69,7 +72,7 @@ fn format_6_is_written_only_while_the_state_needs_it() {
     let held = token(&script.acquire(plain, "a", X));
     assert_eq!(format_of(&script), 3);
     let set = LockSet::new([(name("a"), X), (name("b"), Mode::Shared)]).expect("two locks");
-    assert_eq!(script.number(other, 50, Command::AcquireAll { set }), Outcome::Queued);
+    assert_eq!(script.request_with_number(other, 50, Command::AcquireAll { set }), Outcome::Queued);
     assert_eq!(format_of(&script), 6, "a lock set waits");
     script.release(plain, "a", held, None);
     assert_eq!(format_of(&script), 3, "it was granted");

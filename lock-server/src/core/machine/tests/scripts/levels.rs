@@ -45,6 +45,6 @@ fn l36_every_view_raises_clock_tokens_whatever_the_setting_and_the_level() {
     script.apply(&Op::RaiseTokens { floor: NOW_US });
     for time_us in [NOW_US + 1000, NOW_US + 2000] {
         assert!(script.begin_view(false, time_us));
-        assert_eq!(script.machine.applied(), time_us);
+        assert_eq!(script.machine.applied_op(), time_us);
     }
 }

@@ -36,7 +36,7 @@ impl Script {
 
     /// Lets time pass until the session expires, and renews the other one.
     fn expire(&mut self, session: SessionId, other: SessionId) {
-        while self.machine.lives(session) {
+        while self.machine.is_live(session) {
             self.tick(50, &[other]);
         }
     }
@@ -98,7 +98,7 @@ fn an_abandoned_session_retains_its_locks_for_the_whole_lock_delay() {
     script.acquire(holder, "x", X);
     script.acquire(waiter, "x", X);
     script.end(holder, SessionEnd::Abandoned);
-    assert!(!script.machine.lives(holder) && script.holders("x") == [holder]);
+    assert!(!script.machine.is_live(holder) && script.holders("x") == [holder]);
     // The elapsed time of the next tick began up to one cap before the op, so the delay is longer
     // by a cap.
     for _ in 0..3 {
@@ -202,7 +202,7 @@ fn a_forced_lock_is_not_granted_to_a_session_that_dies_in_the_same_op_as_its_hol
     script.acquire(dying, "a", X);
     script.acquire(heir, "a", X);
     script.apply(&Op::ForceRelease(ForceRelease { name: name("a"), token: forced, now: false }));
-    while script.machine.lives(holder) || script.machine.lives(dying) {
+    while script.machine.is_live(holder) || script.machine.is_live(dying) {
         script.tick(50, &[heir]);
     }
     assert_eq!(script.holders("a"), [heir]);

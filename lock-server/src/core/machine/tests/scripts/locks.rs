@@ -36,10 +36,10 @@ fn a_requeue_without_other_waiters_gets_a_new_grant() {
     let session = script.open(1, 60_000);
     let held = token(&script.acquire(session, "a", S));
     let release = Command::Release { name: name("a"), token: held, requeue: Some(X) };
-    let outcome = script.number(session, 9, release.clone());
+    let outcome = script.request_with_number(session, 9, release.clone());
     let granted = Requeued::Granted { token: FencingToken(script.op), others_waiting: false };
     assert_eq!(outcome, Outcome::Released { requeued: Some(granted) });
-    assert_eq!(script.number(session, 9, release), Outcome::Released { requeued: Some(granted) });
+    assert_eq!(script.request_with_number(session, 9, release), Outcome::Released { requeued: Some(granted) });
     assert!(script.op > held.0);
 }
 
@@ -51,11 +51,11 @@ fn a_repeated_requeue_is_answered_with_its_current_outcome() {
     script.acquire(second, "a", X);
     let release = Command::Release { name: name("a"), token: held, requeue: Some(X) };
     let queued = Outcome::Released { requeued: Some(Requeued::Queued) };
-    assert_eq!(script.number(first, 50, release.clone()), queued);
-    assert_eq!(script.number(first, 50, release.clone()), queued);
+    assert_eq!(script.request_with_number(first, 50, release.clone()), queued);
+    assert_eq!(script.request_with_number(first, 50, release.clone()), queued);
     script.apply(&Op::Close { session: second });
     let granted = Requeued::Granted { token: FencingToken(script.op), others_waiting: false };
-    assert_eq!(script.number(first, 50, release), Outcome::Released { requeued: Some(granted) });
+    assert_eq!(script.request_with_number(first, 50, release), Outcome::Released { requeued: Some(granted) });
 }
 
 #[test]
@@ -115,12 +115,12 @@ fn an_uncontended_upgrade_gets_a_new_grant_and_a_retry_gets_the_same_answer() {
     let [reader, other] = [script.open(1, 60_000), script.open(2, 60_000)];
     let shared = token(&script.acquire(reader, "a", S));
     let upgrade = Command::Upgrade { name: name("a"), token: shared };
-    let outcome = script.number(reader, 50, upgrade.clone());
+    let outcome = script.request_with_number(reader, 50, upgrade.clone());
     let exclusive = FencingToken(script.op);
     assert_eq!(outcome, Outcome::Upgraded { token: exclusive });
     assert!(exclusive > shared);
     script.restart_from_snapshot();
-    assert_eq!(script.number(reader, 50, upgrade.clone()), outcome);
+    assert_eq!(script.request_with_number(reader, 50, upgrade.clone()), outcome);
     assert_eq!(script.next(reader, upgrade), Outcome::NotHeld, "that grant has ended");
     let again = Command::Upgrade { name: name("a"), token: exclusive };
     assert_eq!(script.next(reader, again), outcome, "an exclusive grant does not change");
@@ -153,7 +153,7 @@ fn an_upgrade_is_refused_until_a_dead_holder_is_swept() {
     let [reader, dying] = [script.open(1, 60_000), script.open(2, 500)];
     let held = token(&script.acquire(reader, "a", S));
     script.acquire(dying, "a", S);
-    script.pass(600, &[reader]);
+    script.advance_ms(600, &[reader]);
     let upgrade = Command::Upgrade { name: name("a"), token: held };
     assert_eq!(script.next(reader, upgrade.clone()), Outcome::NotUpgraded, "not swept yet");
     script.apply(&Op::Sweep);
@@ -167,7 +167,7 @@ fn a_revoke_for_shared_waiters_lets_the_holder_keep_the_lock_shared() {
     let held = token(&script.acquire(holder, "a", X));
     script.acquire(reader, "a", S);
     assert_eq!(script.machine.is_revoke_due(holder, &name("a"), held), Some(Some(S)));
-    script.number(writer, 50, Command::Acquire { name: name("a"), mode: X });
+    script.request_with_number(writer, 50, Command::Acquire { name: name("a"), mode: X });
     assert_eq!(script.machine.is_revoke_due(holder, &name("a"), held), Some(None));
     assert_eq!(script.machine.is_revoke_due(holder, &name("a"), FencingToken(held.0 + 1)), None);
     let wanted = |target| Effect::Revoke {

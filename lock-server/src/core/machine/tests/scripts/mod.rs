@@ -35,7 +35,7 @@ const X: Mode = Mode::Exclusive;
 struct Script {
     machine: Machine,
     op: u64,
-    next: u64,
+    next_number: u64,
 }
 
 fn name(text: &str) -> LockName {
@@ -51,13 +51,13 @@ fn token(outcome: &Outcome) -> FencingToken {
 
 impl Script {
     fn new() -> Self {
-        Script::with(Limits::default())
+        Script::with_limits(Limits::default())
     }
 
-    fn with(limits: Limits) -> Self {
+    fn with_limits(limits: Limits) -> Self {
         let mut machine = Machine::new(limits);
         machine.set_serving(true);
-        Script { machine, op: 0, next: 1 }
+        Script { machine, op: 0, next_number: 1 }
     }
 
     fn apply(&mut self, op: &Op) -> Reply {
@@ -76,7 +76,7 @@ impl Script {
         }
     }
 
-    fn number(&mut self, session: SessionId, number: u64, command: Command) -> Outcome {
+    fn request_with_number(&mut self, session: SessionId, number: u64, command: Command) -> Outcome {
         let request = Request { number: RequestNumber(number), command };
         match self.apply(&Op::Request { session, floor: RequestNumber(1), request }) {
             Reply::Outcome(outcome) => outcome,
@@ -85,8 +85,8 @@ impl Script {
     }
 
     fn next(&mut self, session: SessionId, command: Command) -> Outcome {
-        self.next += 1;
-        self.number(session, self.next - 1, command)
+        self.next_number += 1;
+        self.request_with_number(session, self.next_number - 1, command)
     }
 
     fn acquire(&mut self, session: SessionId, text: &str, mode: Mode) -> Outcome {
@@ -110,7 +110,7 @@ impl Script {
     }
 
     /// Lets time pass, and renews these sessions.
-    fn pass(&mut self, ms: u64, sessions: &[SessionId]) {
+    fn advance_ms(&mut self, ms: u64, sessions: &[SessionId]) {
         for _ in 0..ms / 50 {
             assert_eq!(self.tick(50, sessions), []);
         }

@@ -15,8 +15,8 @@ const FLOOR: RequestNumber = RequestNumber(1);
 
 impl Script {
     fn request(&mut self, command: Command) -> Request {
-        self.next += 1;
-        Request { number: RequestNumber(self.next - 1), command }
+        self.next_number += 1;
+        Request { number: RequestNumber(self.next_number - 1), command }
     }
 
     fn outcome_of(&mut self, op: &Op) -> Outcome {
@@ -82,17 +82,17 @@ fn l40_only_the_first_claim_with_the_secret_gets_the_lock_and_it_overtakes_the_q
 fn l20_a_repeated_transfer_or_claim_gets_the_same_answer_and_a_cancel_ends_a_claim() {
     let (mut script, [sender, worker, _]) = clients();
     let parking = script.park(sender);
-    let number = script.next;
-    script.next += 1;
+    let number = script.next_number;
+    script.next_number += 1;
     script.cancel(worker, "a", number);
-    script.next = number;
+    script.next_number = number;
     assert_eq!(script.claim(worker), Outcome::Gone, "its cancel came first");
-    script.next = 50;
+    script.next_number = 50;
     let claimed = token(&script.claim(worker));
     script.restart_from_snapshot();
-    script.next = number - 1;
+    script.next_number = number - 1;
     assert_eq!(script.transfer(sender, FencingToken(parking.0 - 1), 10_000, None), PARKED);
-    script.next = 50;
+    script.next_number = 50;
     assert_eq!(token(&script.claim(worker)), claimed);
     script.cancel(worker, "a", 50);
     assert_eq!(script.holders("a"), []);
@@ -168,7 +168,7 @@ fn an_operator_ends_a_parked_lock_at_once_and_a_restore_does_not_wait_for_it() {
         Reply::Evicted { answer: Evicted::Ended, more: false }
     );
     let statistics = script.machine.statistics();
-    assert_eq!((statistics.forced, statistics.opened, statistics.closed), (2, 3, 0));
+    assert_eq!((statistics.forced_grants, statistics.opened_sessions, statistics.closed_sessions), (2, 3, 0));
 
     let token = token(&script.acquire(sender, "a", X));
     assert_eq!(script.transfer(sender, token, 3_600_000, None), PARKED);
@@ -209,7 +209,7 @@ fn shared_locks_recovery_groups_and_out_of_range_times_are_denied_with_no_effect
 
 #[test]
 fn l37_a_parked_lock_costs_its_sender_eight_entries_and_does_not_lock_workers_out() {
-    let mut script = Script::with(Limits { sessions: 3, ..Limits::default() });
+    let mut script = Script::with_limits(Limits { sessions: 3, ..Limits::default() });
     let sender = script.open_as("shop", 60_000);
     let held = token(&script.acquire(sender, "a", X));
     assert_matches!(script.transfer(sender, held, 1000, Some(7)), Outcome::LimitReached { .. });
@@ -221,7 +221,7 @@ fn l37_a_parked_lock_costs_its_sender_eight_entries_and_does_not_lock_workers_ou
     assert!(token(&script.claim_with(worker, DIGEST, Some(8))) > held);
     assert_eq!(script.machine.lock_entries_of("shop"), 1);
 
-    let mut full = Script::with(Limits { entries: 7, ..Limits::default() });
+    let mut full = Script::with_limits(Limits { entries: 7, ..Limits::default() });
     let sender = full.open(1, 60_000);
     let held = token(&full.acquire(sender, "a", X));
     assert_matches!(full.transfer(sender, held, 1000, None), Outcome::LimitReached { .. });
@@ -243,14 +243,14 @@ fn logged_transfer_and_claim_encodings_are_stable() {
 fn wait_time_for_a_parked_lock_accumulates_across_a_chain_of_transfers() {
     let (mut script, all @ [sender, worker, waiter]) = clients();
     script.park(sender);
-    script.pass(100, &all);
+    script.advance_ms(100, &all);
     assert_eq!(script.machine.oldest_parked_wait(), Duration::ZERO);
     assert_eq!(script.acquire(waiter, "a", X), Outcome::Queued);
-    script.pass(300, &all);
+    script.advance_ms(300, &all);
     assert_eq!(script.machine.oldest_parked_wait().as_millis(), 300);
     let claimed = token(&script.claim(worker));
     assert_eq!(script.machine.oldest_parked_wait(), Duration::ZERO);
     assert_eq!(script.transfer(worker, claimed, 10_000, None), PARKED);
-    script.pass(100, &all);
+    script.advance_ms(100, &all);
     assert_eq!(script.machine.oldest_parked_wait().as_millis(), 400);
 }

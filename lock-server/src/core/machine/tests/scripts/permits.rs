@@ -109,7 +109,7 @@ fn one_op_ends_a_limited_number_of_permits_of_a_closed_session() {
     assert_eq!(script.machine.semaphore_counts().1.held, 10);
     script.restart_from_snapshot();
     assert_eq!(script.apply(&Op::Sweep), Reply::Swept { more: false });
-    let again = script.number(next, script.next - 1, acquire(u32::MAX, u32::MAX));
+    let again = script.request_with_number(next, script.next_number - 1, acquire(u32::MAX, u32::MAX));
     assert_matches!(again, Outcome::PermitGranted { slot: 0, .. });
 }
 

@@ -14,7 +14,7 @@ fn a_page_of_locks_ends_at_its_limit_and_the_next_page_continues() {
     for text in ["b/1", "a", "b/3", "b/2", "c"] {
         script.acquire(session, text, X);
     }
-    script.pass(1_500, &[session]);
+    script.advance_ms(1_500, &[session]);
     let mut page = |prefix: &str, after: Option<&str>, limit| {
         let query = Query::Locks { prefix: prefix.into(), after: after.map(name), limit };
         match script.apply(&Op::Read(query)) {
@@ -47,7 +47,7 @@ fn a_page_with_very_many_waiters_is_smaller_than_a_frame() {
     for (number, text) in (1..).zip((0..8).map(|lock| format!("{lock}"))) {
         for &session in &sessions {
             let mode = if session == sessions[0] { X } else { S };
-            script.number(session, number, Command::Acquire { name: name(&text), mode });
+            script.request_with_number(session, number, Command::Acquire { name: name(&text), mode });
         }
     }
     let query = Query::Locks { prefix: String::new(), after: None, limit: u32::MAX };

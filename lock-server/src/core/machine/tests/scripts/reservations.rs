@@ -73,7 +73,7 @@ impl Script {
 
     /// Lets time pass, and returns the holders of the lock "a".
     fn holders_after(&mut self, ms: u64) -> Vec<SessionId> {
-        self.pass(ms, &[]);
+        self.advance_ms(ms, &[]);
         self.apply(&Op::Sweep);
         self.holders("a")
     }
@@ -115,7 +115,7 @@ fn l41_a_grant_becomes_a_reservation_and_a_retry_still_waiting_does_not_recreate
             };
             waiting
         });
-        script.pass(1000, &[]);
+        script.advance_ms(1000, &[]);
         assert_eq!(script.machine.oldest_reservation_wait(), Duration::from_secs(1));
         script.call(ReservationCall::Free { id });
         let id = script.reserve(&first).reservation.id;
@@ -163,7 +163,7 @@ fn l42_a_take_over_jumps_the_queue_after_the_guarantee_and_a_cancelled_one_has_n
     assert_eq!(script.try_take(&Take { take_over: TakeOver::Now, ..take_over(rival) }), RESERVED);
     script.apply(&Op::Close { session: borrower });
     assert_eq!((script.holders_after(7000), script.try_take(&take_over(rival))), (vec![id], RESERVED));
-    script.pass(50, &[]);
+    script.advance_ms(50, &[]);
     let new = script.reserve(&take_over(rival)).reservation.id;
     assert_eq!((script.holders("a"), script.waiters("a")), (vec![new], vec![waiter]));
 }
@@ -203,12 +203,12 @@ fn l44_a_restore_keeps_reservations_with_new_tokens_and_waits_for_their_guarante
     script.call(ReservationCall::Borrow { session, holder: "ann".into() });
     script.acquire(session, "a", X);
     script.machine = Machine::restored(&script.machine.snapshot(), 1000, Duration::ZERO).expect("its own state");
-    script.op = script.machine.applied();
+    script.op = script.machine.applied_op();
     for old in &old {
         let new = script.machine.reservation(old.id).expect("it is kept");
         assert!(new.token > Some(FencingToken(1000)) && new.slot == old.slot, "{new:?}");
     }
-    script.pass(60_000 - 50, &[]);
+    script.advance_ms(60_000 - 50, &[]);
     let other = ReservationCall::Take(Take::new(vec![name("b")], "ann", MINUTE).into());
     for call in [other, ReservationCall::Extend { id: old[0].id, term: MINUTE }] {
         assert_matches!(script.call_as("shop", None, call), Err(Refusal::Busy(_)));
@@ -219,7 +219,7 @@ fn l44_a_restore_keeps_reservations_with_new_tokens_and_waits_for_their_guarante
 
 #[test]
 fn l37_limits_refuse_only_new_reservations_and_leave_room_for_sessions() {
-    let mut script = Script::with(Limits { entries: 6 * 16, sessions: 1, ..Limits::default() });
+    let mut script = Script::with_limits(Limits { entries: 6 * 16, sessions: 1, ..Limits::default() });
     let numbered = |number| Take::new(vec![name(&format!("n/{number}"))], "ann", MINUTE);
     for (number, is_refused) in [(0, false), (1, true), (0, false)] {
         let answer = script.call_as("shop", Some(15), ReservationCall::Take(numbered(number).into()));

@@ -29,7 +29,7 @@ fn a_restored_cluster_opens_sessions_after_the_longest_lease_and_grants_greater_
     script.restore(Duration::from_secs(5));
     assert_eq!(script.machine.lock_count(), 0, "its locks are free");
     assert_eq!(script.machine.shortest_lease(), Some(LEASE_MAX), "service time advances without sessions");
-    assert_eq!(script.number(old, 9, Command::Acquire { name: name("a"), mode: X }), Outcome::SessionGone);
+    assert_eq!(script.request_with_number(old, 9, Command::Acquire { name: name("a"), mode: X }), Outcome::SessionGone);
     for elapsed_ms in [1_000; 5] {
         assert_matches!(script.try_open(2, 60_000), Reply::Busy(_));
         assert_eq!(script.tick(elapsed_ms, &[old]), [old], "the old session has ended");

@@ -19,8 +19,15 @@ impl Script {
             panic!("'{job}' is not granted")
         };
         let period = Period::new(second * 1000, second * 1000 + 1000).expect("a period");
-        let mark =
-            SetMark { session, name: name(job), token, number: self.next, period, started_ms: 1, only_check: false };
+        let mark = SetMark {
+            session,
+            name: name(job),
+            token,
+            number: self.next_number,
+            period,
+            started_ms: 1,
+            only_check: false,
+        };
         BeginRun { reports_end: true, ..mark.into() }
     }
 
@@ -115,7 +122,7 @@ fn a_job_with_a_schedule_becomes_overdue_and_outlasts_time_and_a_restore() {
 
 #[test]
 fn marks_that_filled_an_existing_cluster_get_their_own_budget_and_can_be_deleted_by_prefix() {
-    let mut script = Script::with(Limits { entries: 4 * 1_100, ..Limits::default() });
+    let mut script = Script::with_limits(Limits { entries: 4 * 1_100, ..Limits::default() });
     let run_once = |script: &mut Script, job: &str| {
         let session = script.open(script.op.into(), 60_000);
         let mark = script.attempt(session, job, 1).mark;

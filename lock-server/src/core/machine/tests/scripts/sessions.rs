@@ -25,9 +25,9 @@ fn a_tick_adds_its_elapsed_time_before_renewing_leases() {
     let mut script = Script::new();
     let session = script.open(1, 500);
     script.tick(100, &[session]);
-    script.pass(450, &[]);
+    script.advance_ms(450, &[]);
     assert!(!script.machine.needs_sweep());
-    script.pass(50, &[]);
+    script.advance_ms(50, &[]);
     assert!(script.machine.needs_sweep());
 }
 
@@ -51,11 +51,11 @@ fn a_lease_starting_between_ticks_gets_one_extra_tick_cap_even_if_the_shortest_l
 fn a_repeated_open_finds_its_session_and_does_not_extend_the_lease() {
     let mut script = Script::new();
     let session = script.open(7, 500);
-    script.pass(400, &[]);
+    script.advance_ms(400, &[]);
     assert_eq!(script.open(7, 500), session);
     script.restart_from_snapshot();
     assert_eq!(script.open(7, 9_999), session);
-    script.pass(200, &[]);
+    script.advance_ms(200, &[]);
     assert_ne!(script.open(7, 500), session, "the first session is dead, so the nonce opens a new one");
     assert_eq!(script.apply(&Op::Sweep), Reply::Swept { more: false });
     assert_eq!(script.machine.session_count(), 1, "the nonce belongs to the second session after the first is swept");
@@ -83,7 +83,7 @@ fn a_keep_alive_in_the_tick_that_ends_the_lease_does_not_renew_it() {
     script.acquire(session, "a", X);
     let waiting = script.acquire(other, "a", X);
     assert_eq!(waiting, Outcome::Queued);
-    script.pass(550, &[]);
+    script.advance_ms(550, &[]);
     assert_eq!(script.tick(50, &[session]), [session]);
     assert_eq!(script.acquire(session, "b", X), Outcome::SessionGone);
     assert_eq!(script.tick(50, &[session]), [session]);
@@ -100,7 +100,7 @@ fn a_dead_waiter_is_not_granted_before_its_sweep() {
     let held = token(&script.acquire(holder, "a", X));
     assert_eq!(script.acquire(dying, "a", X), Outcome::Queued);
     assert_eq!(script.acquire(next, "a", X), Outcome::Queued);
-    script.pass(600, &[holder, next]);
+    script.advance_ms(600, &[holder, next]);
     script.release(holder, "a", held, None);
     assert_eq!(script.holders("a"), [next]);
     assert!(script.machine.needs_sweep());
@@ -112,7 +112,7 @@ fn a_dead_exclusive_waiter_does_not_block_a_shared_acquire() {
     let [holder, dying, reader] = [script.open(1, 60_000), script.open(2, 500), script.open(3, 60_000)];
     script.acquire(holder, "a", S);
     assert_eq!(script.acquire(dying, "a", X), Outcome::Queued);
-    script.pass(600, &[holder, reader]);
+    script.advance_ms(600, &[holder, reader]);
     token(&script.acquire(reader, "a", S));
     script.apply(&Op::Sweep);
     assert_eq!(script.holders("a"), [holder, reader]);
@@ -123,13 +123,13 @@ fn sweeps_after_a_mass_expiry_take_a_thousand_steps_each() {
     let mut script = Script::new();
     let [dying, heir] = [script.open(1, 500), script.open(2, 60_000)];
     for lock in 0..2_500 {
-        script.next = lock + 1;
+        script.next_number = lock + 1;
         token(&script.acquire(dying, &format!("{lock:05}"), X));
     }
-    script.next = 1;
+    script.next_number = 1;
     assert_eq!(script.acquire(heir, "00999", X), Outcome::Queued);
     assert_eq!(script.acquire(heir, "01000", X), Outcome::Queued);
-    script.pass(600, &[heir]);
+    script.advance_ms(600, &[heir]);
     assert_eq!(script.apply(&Op::Sweep), Reply::Swept { more: true });
     assert_eq!(script.machine.lock_count(), 2_500 - SWEEP_MAX_STEPS + 1);
     assert_eq!((script.holders("00999"), script.holders("01000")), (vec![heir], vec![dying]));

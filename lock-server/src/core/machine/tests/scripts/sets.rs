@@ -14,7 +14,7 @@ fn set(locks: &[(&str, Mode)]) -> LockSet {
 }
 
 fn acquire_all(script: &mut Script, session: SessionId, number: u64, locks: &[(&str, Mode)]) -> Outcome {
-    script.number(session, number, Command::AcquireAll { set: set(locks) })
+    script.request_with_number(session, number, Command::AcquireAll { set: set(locks) })
 }
 
 fn granted_now(script: &Script) -> Outcome {
@@ -108,7 +108,7 @@ fn a_cancel_of_one_lock_removes_a_waiting_set_from_all_its_queues() {
     script.acquire(later, "b", X);
     assert_eq!(script.holders("b"), []);
     let cancel = Command::Cancel { name: name("a"), acquire: RequestNumber(101) };
-    assert_eq!(script.number(waiter, 102, cancel), Outcome::Cancelled);
+    assert_eq!(script.request_with_number(waiter, 102, cancel), Outcome::Cancelled);
     assert_eq!((script.waiters("a"), script.holders("b")), (vec![], vec![later]));
     assert_eq!(acquire_all(&mut script, waiter, 101, &[("a", X), ("b", X)]), Outcome::Gone);
 }
@@ -117,7 +117,7 @@ fn a_cancel_of_one_lock_removes_a_waiting_set_from_all_its_queues() {
 fn a_set_that_arrives_after_its_cancel_is_not_executed() {
     let mut script = Script::new();
     let session = script.open(1, 60_000);
-    script.number(session, 102, Command::Cancel { name: name("b"), acquire: RequestNumber(101) });
+    script.request_with_number(session, 102, Command::Cancel { name: name("b"), acquire: RequestNumber(101) });
     assert_eq!(acquire_all(&mut script, session, 101, &[("a", X), ("b", X)]), Outcome::Gone);
     assert_eq!(script.machine.lock_count(), 0);
 }
@@ -144,7 +144,7 @@ fn a_session_requesting_a_set_is_not_granted_part_of_it_for_an_earlier_request()
     script.acquire(session, "a", X);
     acquire_all(&mut script, dying, 101, &[("a", X), ("b", X)]);
     assert_eq!(script.acquire(session, "b", X), Outcome::Queued);
-    script.pass(1_000, &[session]);
+    script.advance_ms(1_000, &[session]);
     script.machine.take_effects();
     assert_eq!(acquire_all(&mut script, session, 109, &[("a", X), ("b", X)]), Outcome::Queued, "behind the dead one");
     assert_eq!(granted(&script.machine.take_effects()), []);
@@ -177,13 +177,13 @@ fn a_repeated_acquire_of_a_set_or_of_one_of_its_locks_gets_the_current_outcome()
     let ask = |text: &str| Command::Acquire { name: name(text), mode: X };
     assert_eq!(acquire_all(&mut script, waiter, 101, &locks), Outcome::Queued);
     assert_eq!(acquire_all(&mut script, waiter, 101, &locks), Outcome::Queued);
-    assert_eq!(script.number(waiter, 101, ask("b")), Outcome::Queued);
+    assert_eq!(script.request_with_number(waiter, 101, ask("b")), Outcome::Queued);
     script.release(holder, "a", held, None);
     let granted = granted_now(&script);
     assert_eq!(acquire_all(&mut script, waiter, 101, &locks), granted);
-    assert_eq!(script.number(waiter, 101, ask("b")), granted);
+    assert_eq!(script.request_with_number(waiter, 101, ask("b")), granted);
     script.release(waiter, "b", token(&granted), None);
-    assert_eq!(script.number(waiter, 101, ask("a")), granted);
+    assert_eq!(script.request_with_number(waiter, 101, ask("a")), granted);
     assert_eq!(acquire_all(&mut script, waiter, 101, &locks), Outcome::Gone, "a part of the set is useless");
 }
 
@@ -202,7 +202,7 @@ fn a_set_continues_to_wait_after_a_snapshot() {
 
 #[test]
 fn a_set_beyond_a_limit_is_refused_and_changes_nothing() {
-    let mut script = Script::with(Limits { locks_per_session: 3, waiters_per_session: 2, ..Limits::default() });
+    let mut script = Script::with_limits(Limits { locks_per_session: 3, waiters_per_session: 2, ..Limits::default() });
     let session = script.open(1, 60_000);
     let held = token(&script.acquire(session, "a", X));
     let refused = acquire_all(&mut script, session, 102, &[("a", X), ("b", X), ("c", X)]);
@@ -241,7 +241,7 @@ fn many_sets_that_share_a_lock_are_served_in_order() {
     let (mut held, waiters) = many_sets(&mut script, 1_500);
     for waiter in waiters {
         let holder = script.holders("item")[0];
-        script.number(holder, 102, Command::Release { name: name("item"), token: held, requeue: None });
+        script.request_with_number(holder, 102, Command::Release { name: name("item"), token: held, requeue: None });
         held = FencingToken(script.op);
         assert_eq!(script.holders("item"), [waiter]);
     }
@@ -255,8 +255,8 @@ fn a_change_that_unblocks_no_set_scans_none_of_the_waiting_sets() {
     let (table, mut context) = script.machine.table_and_context();
     let lock = table.locks.get_mut(&name("config")).expect("it is held");
     let before = lock.before_change();
-    let full = lock.full(context.op);
+    let full = lock.make_full(context.op);
     full.holders.clear();
     pass_on(full, &name("config"), &mut context, before, Vec::new());
-    assert_eq!(context.sets.len(), 0, "they wait for 'item'");
+    assert_eq!(context.sets_to_check.len(), 0, "they wait for 'item'");
 }

@@ -21,13 +21,13 @@ fn waits_and_grants_are_counted_with_their_durations() {
     let first = script.open(1, 60_000);
     let second = script.open(2, 60_000);
     let held = token(&script.acquire(first, "a", X));
-    script.pass(100, &[first, second]);
+    script.advance_ms(100, &[first, second]);
     assert_eq!(script.acquire(second, "a", X), Outcome::Queued);
     assert_eq!(script.machine.statistics().waiters, 1);
-    script.pass(200, &[first, second]);
+    script.advance_ms(200, &[first, second]);
     script.release(first, "a", held, None);
     let statistics = script.machine.statistics();
-    assert_eq!((statistics.opened, statistics.granted_at_once, statistics.waiters), (2, 1, 0));
+    assert_eq!((statistics.opened_sessions, statistics.granted_at_once, statistics.waiters), (2, 1, 0));
     assert_eq!((statistics.waits, statistics.holds), (durations(&[200_000]), durations(&[300_000])));
 }
 
@@ -56,10 +56,10 @@ fn locks_of_an_expired_session_count_as_lost_and_those_of_a_closed_one_do_not() 
     script.acquire(closed, "c", X);
     script.acquire(closed, "a", X);
     script.apply(&Op::Close { session: closed });
-    script.pass(1000, &[]);
+    script.advance_ms(1000, &[]);
     script.apply(&Op::Sweep);
     let statistics = script.machine.statistics();
-    assert_eq!((statistics.expired, statistics.closed, statistics.lost), (1, 1, 2));
+    assert_eq!((statistics.expired_sessions, statistics.closed_sessions, statistics.lost_locks), (1, 1, 2));
     assert_eq!((statistics.waiters, statistics.holds.count()), (0, 3));
 }
 
@@ -74,9 +74,9 @@ fn after_a_restore_the_counts_continue_and_include_the_current_waiters() {
     assert_eq!(script.cancel(sessions[3], "a", 4), Outcome::Cancelled);
     assert_eq!(script.machine.statistics().waiters, 2);
     rsm::StateMachine::restore(&mut script.machine, &snapshot).expect("own snapshot");
-    assert_eq!((script.machine.statistics().waiters, script.machine.statistics().opened), (3, 4));
+    assert_eq!((script.machine.statistics().waiters, script.machine.statistics().opened_sessions), (3, 4));
     script.restart_from_snapshot();
-    assert_eq!((script.machine.statistics().waiters, script.machine.statistics().opened), (3, 0));
+    assert_eq!((script.machine.statistics().waiters, script.machine.statistics().opened_sessions), (3, 0));
 }
 
 #[test]
@@ -90,13 +90,13 @@ fn a_revoke_ages_while_the_same_holder_keeps_the_lock_without_a_published_value(
     let [job, leader] = ["job", "leader"].map(|lock| token(&script.acquire(all[0], lock, X)));
     let value = LockValue::new("host:8080").expect("a value");
     script.apply(&Op::Publish(Publish { session: all[0], name: name("leader"), token: leader, number: 1, value }));
-    script.pass(100, &all);
+    script.advance_ms(100, &all);
     for (session, lock) in [(all[1], "job"), (all[2], "job"), (all[1], "leader")] {
         assert_eq!(script.acquire(session, lock, X), Outcome::Queued);
     }
-    script.pass(300, &all);
+    script.advance_ms(300, &all);
     assert_eq!(ages_ms(&script), [300]);
     script.release(all[0], "job", job, None);
-    script.pass(100, &all);
+    script.advance_ms(100, &all);
     assert_eq!(ages_ms(&script), [100], "the queue has moved");
 }

@@ -110,7 +110,7 @@ fn l38_an_evicted_session_leaves_its_queues_and_keeps_its_lock_until_its_lease_e
     for _ in 0..1_000 {
         script.next(session, permit());
     }
-    script.pass(2_000, &[session, other]);
+    script.advance_ms(2_000, &[session, other]);
     assert_eq!(script.machine.oldest_permit_wait().as_millis(), 2_000);
     for more in [true, false] {
         let answer = Evicted::Ending { lease_left_ms: 10_000 };
@@ -190,12 +190,12 @@ fn a_withdrawal_ends_a_wait_but_never_a_grant() {
     for command in [lock("x"), permit()] {
         let mut script = Script::new();
         let [holder, waiter] = ["a", "b"].map(|owner| script.open_as(owner, 10_000));
-        let granted = script.number(holder, 1, command.clone());
-        script.number(waiter, 1, command.clone());
+        let granted = script.request_with_number(holder, 1, command.clone());
+        script.request_with_number(waiter, 1, command.clone());
         for (session, outcome) in [(waiter, Outcome::Gone), (holder, granted)] {
             let request = Request { number: RequestNumber(1), command: command.clone() };
             assert_eq!(script.apply(&Op::Withdraw { session, request }), Reply::Outcome(outcome.clone()));
-            assert_eq!(script.number(session, 1, command.clone()), outcome);
+            assert_eq!(script.request_with_number(session, 1, command.clone()), outcome);
         }
     }
 }
@@ -204,9 +204,9 @@ fn a_withdrawal_ends_a_wait_but_never_a_grant() {
 fn l4_with_slow_ticks_a_short_lease_does_not_stretch_a_long_one() {
     let mut script = Script::new();
     let [short, long] = [500, 12_000].map(|lease_ms| script.open_as("a", lease_ms));
-    script.pass(2_000, &[short, long]);
-    assert_eq!(script.slow_ticks_until(&[short], |machine| !machine.lives(long)), 12_000 / 400);
-    assert!(script.machine.lives(short));
+    script.advance_ms(2_000, &[short, long]);
+    assert_eq!(script.slow_ticks_until(&[short], |machine| !machine.is_live(long)), 12_000 / 400);
+    assert!(script.machine.is_live(short));
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn the_cost_of_a_cancelled_acquire_does_not_depend_on_the_number_of_holders() {
         let steps = count_steps(|| {
             for _ in 0..10 {
                 script.acquire(writer, "config", X);
-                let acquire = script.next - 1;
+                let acquire = script.next_number - 1;
                 script.cancel(writer, "config", acquire);
             }
         });
@@ -68,7 +68,7 @@ fn create_waiting_sets(script: &mut Script, count: u64, lease_ms: u64) -> Sessio
     for nonce in 0..count {
         let waiter = script.open(u128::from(10 + nonce), lease_ms);
         let set = LockSet::new([(name("config"), S), (name("item"), X)]).expect("two locks");
-        script.number(waiter, 1, Command::AcquireAll { set });
+        script.request_with_number(waiter, 1, Command::AcquireAll { set });
     }
     other
 }
@@ -96,7 +96,7 @@ fn sweeps_remove_the_lock_sets_of_sessions_that_died_together_and_visit_each_onc
     let steps = |count| {
         let mut script = Script::new();
         let user = create_waiting_sets(&mut script, count, 500);
-        script.pass(600, &[]);
+        script.advance_ms(600, &[]);
         let used = acquire_release_steps(&mut script, user);
         let swept = count_steps(|| {
             while script.machine.needs_sweep() {

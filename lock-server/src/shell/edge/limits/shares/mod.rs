@@ -116,7 +116,7 @@ pub(crate) struct Room {
     _permits: [OwnedSemaphorePermit; 3],
     taken_at: Instant,
     /// See [`LOW_LOAD_OPS`].
-    is_calm: bool,
+    is_low_load: bool,
 }
 
 #[derive(Debug)]
@@ -239,7 +239,7 @@ impl ConnectionShare {
     ///
     /// # Errors
     /// Fails if too many of this connection's ops are already waiting.
-    pub(crate) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room, Refusal> {
+    pub(crate) async fn reserve_room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room, Refusal> {
         let ops = weight(commands);
         let lane = lane as usize;
         let busy = |_| Refusal::Busy(format!("this connection already has {BACKLOG_OPS} pending requests"));
@@ -332,12 +332,12 @@ impl Window {
 impl Room {
     fn new(all: &Arc<Shares>, weight: u32, permits: [OwnedSemaphorePermit; 3], taken_at: Instant) -> Self {
         let is_calm = all.windows.iter().map(Window::used).sum::<usize>() <= LOW_LOAD_OPS;
-        Room { all: Arc::clone(all), weight, _permits: permits, taken_at, is_calm }
+        Room { all: Arc::clone(all), weight, _permits: permits, taken_at, is_low_load: is_calm }
     }
 
     /// Frees the room, because its ops were answered at this time.
     pub(crate) fn free(self, now: Instant) {
-        self.all.record_commit_latency(now - self.taken_at, self.is_calm);
+        self.all.record_commit_latency(now - self.taken_at, self.is_low_load);
     }
 }
 

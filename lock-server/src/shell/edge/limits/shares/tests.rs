@@ -59,7 +59,7 @@ fn a_connection_with_too_many_waiting_ops_is_refused_as_busy() {
     let connections = join(&Shares::new(1000), None, 1);
     let batch = batch();
     let _taken = fill(&connections, Lane::Acquire);
-    let call = || Box::pin(connections[0].room(Lane::Acquire, &batch));
+    let call = || Box::pin(connections[0].reserve_room(Lane::Acquire, &batch));
     let mut waiting: Vec<_> = (0..32_768 / 256).map(|_| call()).collect();
     assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
     assert_matches!(call().now_or_never(), Some(Err(Refusal::Busy(_))));
@@ -70,7 +70,7 @@ fn a_call_of_any_size_is_admitted_and_a_later_call_does_not_overtake_it() {
     let connections = join(&Shares::new(1000), None, 1);
     let large = vec![vec![0; 64 << 10]; 256];
     let first = connections[0].try_reserve_room(Lane::Acquire, &batch());
-    let mut waiting = Box::pin(connections[0].room(Lane::Acquire, &large));
+    let mut waiting = Box::pin(connections[0].reserve_room(Lane::Acquire, &large));
     assert!(waiting.as_mut().now_or_never().is_none() && fill(&connections, Lane::Acquire).is_empty());
     drop(first);
     assert_matches!(waiting.now_or_never(), Some(Ok(_)));

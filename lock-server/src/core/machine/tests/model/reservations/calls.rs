@@ -119,7 +119,7 @@ impl Model {
             margin_us: 0,
             tick_cap_us: 0,
             guaranteed_until_us: None,
-            rival: None,
+            take_over_session: None,
             is_forced: false,
         });
 
@@ -169,7 +169,7 @@ impl Model {
             && let Some(old) = self.reservation_of_lock(&wanted[0])
             && !self.is_ending(old)
         {
-            self.record_mut(old.id).rival = take.session;
+            self.record_mut(old.id).take_over_session = take.session;
         }
         let is_reserved = wanted.iter().all(|resource| self.reservation_of_lock(resource).is_some());
         ReservationAnswer::InUse { is_reserved }

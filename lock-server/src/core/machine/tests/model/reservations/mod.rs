@@ -66,7 +66,7 @@ fn reservations_match_the_model_on_random_ops() {
             run.step_during_snapshot();
             run.restart();
         }
-        reached.extend(run.reached);
+        reached.extend(run.reached_cases);
     }
     let missing: Vec<_> = CASES.iter().filter(|case| !reached.contains(**case)).collect();
     assert!(missing.is_empty(), "no run has reached {missing:?}");

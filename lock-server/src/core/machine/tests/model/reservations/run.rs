@@ -34,7 +34,7 @@ pub(super) struct Run {
     /// The latest op, for failure messages.
     last_op: String,
     /// See [`super::CASES`].
-    pub(super) reached: BTreeSet<String>,
+    pub(super) reached_cases: BTreeSet<String>,
     /// An injected bug: the machine counts the time of each tick twice.
     pub(super) counts_time_twice: bool,
 }
@@ -47,7 +47,7 @@ impl Run {
             machine: Machine::default(),
             model: Model::default(),
             last_op: String::new(),
-            reached: BTreeSet::new(),
+            reached_cases: BTreeSet::new(),
             counts_time_twice: false,
         };
         run.machine.set_serving(true);
@@ -141,7 +141,7 @@ impl Run {
         let Ok(Reply::Reservation(answer)) = Reply::decode(&self.execute(&op, &op.encode())) else { panic!("{op:?}") };
         let expected = self.model.call(&call, holder, quota);
         self.compare("answer", &answer, &expected);
-        self.reached.insert(case_of(&call, &answer));
+        self.reached_cases.insert(case_of(&call, &answer));
     }
 
     fn acquire_or_release(&mut self, session: Session) {
@@ -212,7 +212,7 @@ impl Run {
             self.compare("reply", reply, Reply::Evicted { answer, more: false });
         }
         let case = if self.model.record(id).is_some() { "force: waits for a promise" } else { "force: ended" };
-        self.reached.insert(case.into());
+        self.reached_cases.insert(case.into());
     }
 
     fn tick(&mut self) {
@@ -230,10 +230,10 @@ impl Run {
         let expired = (sessions_before - self.model.sessions.len()) as u64;
         self.compare("reply", reply, Reply::Ticked { gone: Vec::new(), expired });
         if expired > 0 {
-            self.reached.insert("tick: a session expires".into());
+            self.reached_cases.insert("tick: a session expires".into());
         }
         if self.model.reservations.len() < reservations_before {
-            self.reached.insert("tick: a reservation ends".into());
+            self.reached_cases.insert("tick: a reservation ends".into());
         }
     }
 }

@@ -62,7 +62,7 @@ pub(super) struct Record {
     pub(super) tick_cap_us: u64,
     pub(super) guaranteed_until_us: Option<u64>,
     /// The session whose take-over is waiting for this reservation.
-    pub(super) rival: Option<SessionId>,
+    pub(super) take_over_session: Option<SessionId>,
     pub(super) is_forced: bool,
 }
 
@@ -293,7 +293,8 @@ impl Model {
     /// borrowers.
     pub(super) fn is_ending(&self, record: &Record) -> bool {
         let waiters = self.waiters(&record.resource);
-        let rival_waits = waiters.iter().any(|entry| Some(entry.user) == record.rival && self.is_live(entry.user));
+        let rival_waits =
+            waiters.iter().any(|entry| Some(entry.user) == record.take_over_session && self.is_live(entry.user));
         record.is_forced || rival_waits
     }
 
