@@ -50,7 +50,7 @@ struct State {
     unwritten: Changes,
     /// Size in bytes of each entry that has not been trimmed.
     entry_bytes: BTreeMap<u64, usize>,
-    /// Sum of `entries`.
+    /// Sum of `entry_bytes`.
     log_bytes: usize,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  clients ──▶ edge: hello, LockService ──ops──▶ rsm: replica thread ──▶ machine
-//!     ▲          │ keep-alives                        │ pulse   │ effects
+//!     ▲          │ keep-alives                        │ summary │ effects
 //!     │          └──────▶ ticker, sweeper ◀───────────┘         ▼
 //!     └── callbacks ◀──────────────────────────── revoker, retryer (threads)
 //! ```

@@ -64,7 +64,7 @@ impl ManyClients {
         ManyClients { sessions_each: sessions / connections, ..ManyClients::own_connections(connections) }
     }
 
-    /// Twice as many clients as the members accept. The primary fails only if [`ManyClients::times`] is set.
+    /// Twice as many clients as the members accept. The primary fails only if [`ManyClients::repetitions`] is set.
     pub fn beyond_limit(clients: u64) -> ManyClients {
         ManyClients { limit: Some(clients / 2), repetitions: 0, ..ManyClients::own_connections(clients) }
     }

@@ -96,7 +96,7 @@ pub(super) async fn acquire_locks(session: &LockClient, number: u64, locks: u64)
     stream::iter(each).buffer_unordered(IN_FLIGHT).try_collect().await
 }
 
-/// Common prefix of the names that [`take`] acquires for this session.
+/// Common prefix of the names that [`acquire_locks`] acquires for this session.
 pub(super) fn prefix(number: u64) -> String {
     format!("volume-{number:04}/inode/")
 }

@@ -7,8 +7,8 @@
 //! `this` is the Python lock object, which several threads or tasks can share.
 //!
 //! A transfer passes a lock on to another client, and so ends an acquisition without a `release` (C13).
-//! `Request::transferred` lists the callers that began such an acquisition with `acquire`, until a `release` is matched
-//! to it. A section keeps its hold.
+//! `Request::transferred_callers` lists the callers that began such an acquisition with `acquire`, until a `release` is
+//! matched to it. A section keeps its hold.
 
 use std::sync::atomic::Ordering;
 
@@ -347,7 +347,7 @@ fn is_of_caller(py: Python<'_>, hold: &Hold, caller: Caller) -> bool {
 }
 
 /// The index of the oldest hold that another thread or task created by calling `acquire` on this object. Returns `None`
-/// if there is none, or if the caller may not end it. Call this only after [`own`] has found nothing.
+/// if there is none, or if the caller may not end it. Call this only after [`own_hold_index`] has found nothing.
 fn handed_over(holds: &[Hold], this: &Bound<'_, Request>) -> Option<usize> {
     let acquired = (0..holds.len()).filter(|at| holds[*at].request.is(this) && holds[*at].section.is_none());
     match this.get().kind {

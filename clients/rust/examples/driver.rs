@@ -313,7 +313,8 @@ fn answer_guard_query(command: &str, guards: &[Guard]) -> String {
     }
 }
 
-/// The last answer of a block. `reports` is the result of [`Driver::stay`], or `None` if the block has not run.
+/// The last answer of a block. `reports` is the result of [`Driver::serve_section`], or `None` if the block has not
+/// run.
 fn end_of_block(reports: Option<bool>, ended: Result<(), Error>) -> Result<String, Error> {
     let answer = match reports {
         None => ended.map(|()| "skipped"),

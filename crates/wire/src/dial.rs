@@ -10,7 +10,7 @@ use tokio::net::{TcpStream, UnixStream};
 use crate::balancer::{BALANCER_FULL_HINT, NO_TERMINATION, PASS_THROUGH};
 use crate::connection::Socket;
 use crate::hello::Offer;
-use crate::look_up::{self, DialOrder, Resolver};
+use crate::resolver::{self, DialOrder, Resolver};
 use crate::tls::{Expected, Tls};
 use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake, readable};
 
@@ -89,7 +89,7 @@ pub async fn dial(
     timeout: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
     Dial { tls, hello, first_frames: &Vec::new, timeout, handshake_limit: None }
-        .dial_endpoint(look_up::of_this_process(), endpoint)
+        .dial_endpoint(resolver::of_this_process(), endpoint)
         .await
 }
 
@@ -110,7 +110,7 @@ pub async fn dial_with_handshake_limit(
     limit: Duration,
 ) -> Result<(Connection, u128, u64), DialError> {
     Dial { tls, hello, first_frames, timeout, handshake_limit: Some(limit) }
-        .dial_endpoint(look_up::of_this_process(), endpoint)
+        .dial_endpoint(resolver::of_this_process(), endpoint)
         .await
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn dial_plain(endpoint: &Endpoint, timeout: Duration) -> Result
         match endpoint {
             Endpoint::Unix(path) => Ok(Socket::Unix(UnixStream::connect(path).await?)),
             Endpoint::Tcp(name) => {
-                let hosts = look_up::of_this_process();
+                let hosts = resolver::of_this_process();
                 let mut addresses = hosts.find(name, timeout / LOOKUP_TIMEOUT_DIVISOR).await?;
                 // The link to that member has already found the address that answers.
                 hosts.sort_for_dialling(name, &mut addresses, DialOrder::Same);
@@ -315,7 +315,7 @@ mod tests {
 
     use super::*;
     use crate::Listener;
-    use crate::look_up::tests::NameServer;
+    use crate::resolver::tests::NameServer;
 
     const NAME: &str = "locks.example:80";
     const TIMEOUT: Duration = Duration::from_millis(800);

@@ -193,7 +193,7 @@ impl Lease {
         self.left_and_deadline().0
     }
 
-    /// [`Lease::left`], and the boot time at which the lease expires, in ns.
+    /// [`Lease::time_left`], and the boot time at which the lease expires, in ns.
     pub(crate) fn left_and_deadline(&self) -> (Duration, u64) {
         let deadline_ns = self.deadline_ns();
         (time_left(deadline_ns, self.lead_ns.load(Ordering::Acquire), self.clock.now()), deadline_ns)

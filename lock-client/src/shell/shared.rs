@@ -169,7 +169,7 @@ impl Shared {
         Duration::from_millis(self.opened.lease_ms)
     }
 
-    /// See [`Origin::confine`](crate::fork::Origin::confine).
+    /// See [`Origin::run_unless_forked`](crate::fork::Origin::run_unless_forked).
     pub(crate) fn run_unless_forked<T, E>(
         &self,
         forked: E,

@@ -27,14 +27,14 @@ impl RejectionReason {
     pub(crate) const LABELS: [&str; 4] = ["restore", "log_full", "session_limit", "connection_limit"];
 
     /// Returns `None` if this member is opening sessions, or is not the active primary.
-    pub(crate) fn find(pulse: &StateSummary, status: &Status, seats: &Seats) -> Option<RejectionReason> {
-        pulse.serving?;
+    pub(crate) fn find(state_summary: &StateSummary, status: &Status, seats: &Seats) -> Option<RejectionReason> {
+        state_summary.serving?;
         let log_full = (!status.has_room()).then_some(RejectionReason::LogFull);
-        let session_limit = pulse.is_at_session_limit.then_some(RejectionReason::SessionLimit);
+        let session_limit = state_summary.is_at_session_limit.then_some(RejectionReason::SessionLimit);
         let connection_limit = seats.is_full().then_some(RejectionReason::ConnectionLimit);
-        let old_members = OldMembers::awaited(pulse, status).map(RejectionReason::OldMembers);
+        let old_members = OldMembers::awaited(state_summary, status).map(RejectionReason::OldMembers);
         old_members
-            .or(pulse.restore_wait.map(RejectionReason::Restore))
+            .or(state_summary.restore_wait.map(RejectionReason::Restore))
             .or(log_full)
             .or(session_limit)
             .or(connection_limit)

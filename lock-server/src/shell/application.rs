@@ -2,7 +2,7 @@
 //!
 //! Why this is safe: the replica thread calls this code between two steps, and this code never blocks. If a queue is
 //! full, effects are dropped and a flag is set, and the thread that reads the flag rederives them from the state. The
-//! ticker only needs the latest [`Pulse`], which cannot be lost.
+//! ticker only needs the latest [`StateSummary`], which cannot be lost.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -183,9 +183,9 @@ impl LockApplication {
         let needs_sweep = self.machine.needs_sweep();
         let restore_wait = self.machine.waits_after_restore();
         let is_at_session_limit = self.machine.is_at_session_limit();
-        self.sinks.state_summary.send_if_modified(|pulse| {
+        self.sinks.state_summary.send_if_modified(|state_summary| {
             let next = StateSummary {
-                serving: serving(pulse.serving),
+                serving: serving(state_summary.serving),
                 shortest_lease,
                 needs_sweep,
                 restore_wait,
@@ -193,8 +193,8 @@ impl LockApplication {
                 is_near_lock_limit: self.machine.is_near_lock_limit(),
                 revision: self.machine.needed_revision(),
             };
-            let differs = *pulse != next;
-            *pulse = next;
+            let differs = *state_summary != next;
+            *state_summary = next;
             differs
         });
     }
@@ -202,9 +202,13 @@ impl LockApplication {
 
 /// Raises the level of a new or old cluster without waiting for a client, so that an idle cluster reports its final
 /// level and kind of tokens. Any command has that effect, because [`Application::first_command`] precedes it.
-pub(crate) async fn raise_level(handle: Handle, mut pulse: watch::Receiver<StateSummary>) {
-    while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.revision < level::RESERVATIONS).await.is_ok() {
-        if handle.submit(Op::Sweep.encode(), true).await.is_ok() || pulse.changed().await.is_err() {
+pub(crate) async fn raise_level(handle: Handle, mut state_summary: watch::Receiver<StateSummary>) {
+    while state_summary
+        .wait_for(|state_summary| state_summary.serving.is_some() && state_summary.revision < level::RESERVATIONS)
+        .await
+        .is_ok()
+    {
+        if handle.submit(Op::Sweep.encode(), true).await.is_ok() || state_summary.changed().await.is_err() {
             return;
         }
     }

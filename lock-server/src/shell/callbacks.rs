@@ -39,7 +39,7 @@ impl Callbacks {
         self.routes.lock().insert(session, Route { mailbox, renews_rarely });
     }
 
-    /// See [`Bindings::tidy`].
+    /// See [`Bindings::prune_if_due`].
     pub(crate) fn prune_if_due(&self, handle: &rsm::Handle) {
         self.routes.prune_if_due(handle);
     }

@@ -28,8 +28,8 @@ pub(crate) struct OldMembers {
 
 impl OldMembers {
     /// Returns `None` if the cluster is not waiting, or if its wait is counting down.
-    pub(crate) fn awaited(pulse: &StateSummary, status: &Status) -> Option<OldMembers> {
-        let ids = members::awaited(pulse.restore_wait.and(status.view.as_ref())?);
+    pub(crate) fn awaited(state_summary: &StateSummary, status: &Status) -> Option<OldMembers> {
+        let ids = members::awaited(state_summary.restore_wait.and(status.view.as_ref())?);
         (!ids.is_empty()).then_some(OldMembers { ids, running: None })
     }
 }
@@ -103,14 +103,14 @@ pub(crate) struct OldMemberWatch {
 }
 
 impl OldMemberWatch {
-    pub(crate) fn new(handle: Handle, pulse: watch::Receiver<StateSummary>, tls: Option<Tls>) -> Arc<Self> {
-        Arc::new(OldMemberWatch { handle, state_summary: pulse, tls, running: Mutex::default() })
+    pub(crate) fn new(handle: Handle, state_summary: watch::Receiver<StateSummary>, tls: Option<Tls>) -> Arc<Self> {
+        Arc::new(OldMemberWatch { handle, state_summary, tls, running: Mutex::default() })
     }
 
     /// Like [`OldMembers::awaited`], using the most recent answers.
     pub(crate) fn last(&self) -> Option<OldMembers> {
-        let pulse = *self.state_summary.borrow();
-        let awaited = OldMembers::awaited(&pulse, &self.handle.status())?;
+        let state_summary = *self.state_summary.borrow();
+        let awaited = OldMembers::awaited(&state_summary, &self.handle.status())?;
         Some(OldMembers { running: self.running.lock().clone(), ..awaited })
     }
 
@@ -123,9 +123,9 @@ impl OldMemberWatch {
 
     /// Like [`OldMembers::awaited`], but fetches new answers.
     pub(crate) async fn ask(&self) -> Option<OldMembers> {
-        let pulse = *self.state_summary.borrow();
+        let state_summary = *self.state_summary.borrow();
         let status = self.handle.status();
-        let awaited = OldMembers::awaited(&pulse, &status)?;
+        let awaited = OldMembers::awaited(&state_summary, &status)?;
         let view = status.view.clone()?;
         let slots = view.slots.iter().filter(|slot| awaited.ids.contains(&slot.member));
         let addresses: Vec<_> = slots.filter_map(|slot| slot.address.parse().ok()).collect();
@@ -138,8 +138,12 @@ impl OldMemberWatch {
 
     /// Keeps the answers up to date while this member is the primary of a waiting cluster.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut pulse = self.state_summary.clone();
-        while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.restore_wait.is_some()).await.is_ok() {
+        let mut state_summary = self.state_summary.clone();
+        while state_summary
+            .wait_for(|state_summary| state_summary.serving.is_some() && state_summary.restore_wait.is_some())
+            .await
+            .is_ok()
+        {
             self.ask().await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -89,9 +89,9 @@ pub(crate) async fn start(settings: MemberSettings, admission: ResolvedLockSetti
     let cluster = settings.node.cluster.clone();
     let tls = settings.node.tls.clone();
 
-    // The application runs on the replica thread. It publishes a summary of its state as the pulse, and sends events to
+    // The application runs on the replica thread. It publishes a summary of its state, and sends events to
     // the revoker and the retryer, which notify clients of revokes and grants.
-    let (pulse_sender, pulse) = watch::channel(StateSummary::default());
+    let (pulse_sender, state_summary) = watch::channel(StateSummary::default());
     let (revoker, revoker_inlet) = outlet();
     let (retryer, retryer_inlet) = outlet();
     let counters = Arc::new(Counters::new(ShownNames::new(&table)));
@@ -120,7 +120,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: ResolvedLockSetti
         counters: Arc::clone(&counters),
         history: Arc::clone(&history),
         jobs: Default::default(),
-        state_summary: pulse.clone(),
+        state_summary: state_summary.clone(),
         resources: Arc::clone(&resources),
     };
 
@@ -151,7 +151,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: ResolvedLockSetti
         if let Some((own, listen)) = own_addresses {
             member.spawn(warn_if_moved(handle.clone(), own, listen));
         }
-        member.spawn(raise_level(handle.clone(), pulse.clone()));
+        member.spawn(raise_level(handle.clone(), state_summary.clone()));
         member.spawn(hand_over_when_due(handle.clone(), preferred.clone(), tls.clone()));
         member.spawn(backup_file.follow());
         member.spawn(Arc::clone(&resources.spares).follow_primary(handle.clone()));
@@ -162,7 +162,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: ResolvedLockSetti
         let ticker = TickerTask {
             network,
             handle: handle.clone(),
-            state_summary: pulse.clone(),
+            state_summary: state_summary.clone(),
             keep_alives: Arc::clone(&keep_alives),
             connections: Arc::clone(member.counters()),
         };
@@ -171,10 +171,10 @@ pub(crate) async fn start(settings: MemberSettings, admission: ResolvedLockSetti
         let backups = Arc::new(Backups::new(handle.clone(), cluster.clone()));
         member.spawn(backups.track_age());
         // Sweeps free the locks of dead sessions.
-        member.spawn(sweep(handle.clone(), pulse.clone()));
+        member.spawn(sweep(handle.clone(), state_summary.clone()));
         member.spawn(Arc::clone(&history).keep_sampling(handle.clone()));
         // After a restore, this task asks the members that have not joined whether they are running in another cluster.
-        let old_members = OldMemberWatch::new(handle.clone(), pulse.clone(), tls.clone());
+        let old_members = OldMemberWatch::new(handle.clone(), state_summary.clone(), tls.clone());
         member.spawn(Arc::clone(&old_members).run());
 
         Ok(Edge {
@@ -188,7 +188,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: ResolvedLockSetti
             connections: Arc::clone(member.counters()),
             members: Arc::clone(member.watch()),
             queries: Semaphore::new(QUERIES_MAX),
-            state_summary: pulse,
+            state_summary,
             watches,
             revoker,
             retryer,

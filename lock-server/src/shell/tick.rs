@@ -2,8 +2,8 @@
 //! submits its ops. This module also has the task that submits sweeps.
 //!
 //! Service time is the replicated clock in which leases are measured. A *tick* is an op that advances it, and renews
-//! the sessions whose keep-alives have arrived. The [`Pulse`] is the replica thread's summary of its state, and a
-//! *term* is a period during which this member is the active primary.
+//! the sessions whose keep-alives have arrived. The [`StateSummary`] is the replica thread's summary of its state, and
+//! a *term* is a period during which this member is the active primary.
 //!
 //! Before the ticker closes a tick, it lets the connections on all threads read the requests that have arrived. This
 //! way, if a thread was held up, no session expires while its keep-alives sit unread.
@@ -97,10 +97,11 @@ impl TickerTask {
             // A restored cluster opens no sessions for `restore_wait` of service time, so that the old cluster's leases
             // expire first. This countdown is paused while members that have not joined could still run the old
             // cluster. The task then acts as if this member were not the active primary.
-            let pulse = *self.state_summary.borrow_and_update();
-            let has_restore_wait = pulse.restore_wait.is_some();
-            let stands_still = has_restore_wait && OldMembers::awaited(&pulse, &status.borrow_and_update()).is_some();
-            let serving = if stands_still { None } else { pulse.serving };
+            let state_summary = *self.state_summary.borrow_and_update();
+            let has_restore_wait = state_summary.restore_wait.is_some();
+            let stands_still =
+                has_restore_wait && OldMembers::awaited(&state_summary, &status.borrow_and_update()).is_some();
+            let serving = if stands_still { None } else { state_summary.serving };
 
             match serving {
                 // Reject on every pass, because more keep-alives can arrive.
@@ -117,7 +118,7 @@ impl TickerTask {
             term = serving;
 
             // Sleep until the next tick, or until an event may have changed the term or the time of that tick.
-            let due = self.keep_alives.core.lock().due(start.elapsed(), pulse.shortest_lease, RawTime::now);
+            let due = self.keep_alives.core.lock().due(start.elapsed(), state_summary.shortest_lease, RawTime::now);
             let is_due = tokio::select! {
                 () = sleep_until(start, due) => true,
                 changed = self.state_summary.changed() => match changed {
@@ -225,8 +226,12 @@ impl TickerTask {
 }
 
 /// Submits sweeps, one op at a time, while they are needed and this member is the active primary.
-pub(crate) async fn sweep(handle: Handle, mut pulse: watch::Receiver<StateSummary>) {
-    while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.needs_sweep).await.is_ok() {
+pub(crate) async fn sweep(handle: Handle, mut state_summary: watch::Receiver<StateSummary>) {
+    while state_summary
+        .wait_for(|state_summary| state_summary.serving.is_some() && state_summary.needs_sweep)
+        .await
+        .is_ok()
+    {
         if handle.submit(Op::Sweep.encode(), false).await.is_err() {
             tokio::time::sleep(SWEEP_PAUSE).await;
         }

@@ -188,7 +188,7 @@ impl Reports {
         }
     }
 
-    /// The first part of the message from [`Reports::loss`].
+    /// The first part of the message from [`Reports::report_loss`].
     fn loss_reason(&self, cause: Option<Cause>, held: &HeldLocks) -> &'static str {
         if cause == Some(Cause::MaxHold) && !held.is_lost() {
             return "the command ran longer than --max-hold";
@@ -210,7 +210,8 @@ impl Reports {
     }
 }
 
-/// Whether a longer outage grace period or lease could have saved the run. See [`Reports::loss`] for the arguments.
+/// Whether a longer outage grace period or lease could have saved the run. See [`Reports::report_loss`] for the
+/// arguments.
 fn is_outage(cause: Option<Cause>, loss: Option<Loss>, pauses: bool, missed_renewal: bool) -> bool {
     if cause.is_some_and(|cause| cause != Cause::Lease) {
         return false;

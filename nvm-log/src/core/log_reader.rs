@@ -196,11 +196,11 @@ pub(crate) fn scan<M: Medium>(
 
 impl<M: Medium> LogReader<'_, M> {
     /// Reads the whole log and classifies its end. `known` comes from the control record or a flush proof.
-    fn read(mut self, known: DurableEnd, reach: u64, record: &Record) -> Result<Scan, Error> {
+    fn read(mut self, known: DurableEnd, write_limit: u64, record: &Record) -> Result<Scan, Error> {
         loop {
             self.follow_chain()?;
             let tail = self.log.tail();
-            let signs = self.scanner.find_tail_evidence(tail, reach)?;
+            let signs = self.scanner.find_tail_evidence(tail, write_limit)?;
             let durable = known.position.max(signs.durable_position).min(self.scanner.end());
             if durable <= tail {
                 let ending = classify_end(tail, &signs, record.flushes_proofs);

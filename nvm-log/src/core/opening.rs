@@ -116,7 +116,7 @@ impl<M: Medium> Store<M> {
         self.record.flushes_proofs = options.witness == FlushProofMode::Sync;
         self.log.begin_opening(self.record.opening);
         self.flush()?;
-        // The proof must be durable before frames use the reach that it allows.
+        // The proof must be durable before frames use the room that it allows.
         self.media.store.flush().map_err(Error::io("flushing the flush mark"))?;
         self.write_limit = self.proof.write_limit;
         Ok(())

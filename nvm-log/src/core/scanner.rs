@@ -74,10 +74,10 @@ pub(crate) struct TailEvidence {
 }
 
 impl<'a, M: Medium> Scanner<'a, M> {
-    /// `reach` limits how far the scanner reads ahead.
-    pub(crate) fn new(medium: &'a M, salt: u64, geometry: Geometry, record: &'a Record, reach: u64) -> Self {
+    /// `write_limit` limits how far the scanner reads ahead.
+    pub(crate) fn new(medium: &'a M, salt: u64, geometry: Geometry, record: &'a Record, write_limit: u64) -> Self {
         let start = record.head.position;
-        Scanner { window: Window::new(medium, geometry, reach), record, salt, geometry, start }
+        Scanner { window: Window::new(medium, geometry, write_limit), record, salt, geometry, start }
     }
 
     /// Position after which nothing was written: one buffer length after the head.
@@ -157,9 +157,9 @@ impl<'a, M: Medium> Scanner<'a, M> {
 
     /// Looks for signs of more frames between `tail`, where a chain ends, and the last position that could have been
     /// written. The reader uses them to distinguish the end of the log from an interrupted write or damage.
-    pub(crate) fn find_tail_evidence(&mut self, tail: u64, reach: u64) -> Result<TailEvidence, Error> {
+    pub(crate) fn find_tail_evidence(&mut self, tail: u64, write_limit: u64) -> Result<TailEvidence, Error> {
         let mut signs = TailEvidence { end: tail, ..TailEvidence::default() };
-        let end = self.end().min(reach.max(tail + LINE));
+        let end = self.end().min(write_limit.max(tail + LINE));
         if tail >= end {
             // The log fills its whole buffer.
             return Ok(signs);
@@ -226,8 +226,8 @@ struct Window<'a, M> {
 }
 
 impl<'a, M: Medium> Window<'a, M> {
-    fn new(medium: &'a M, geometry: Geometry, reach: u64) -> Self {
-        Window { medium, geometry, write_limit: reach, buffer: Vec::new(), start: 0, len: 0 }
+    fn new(medium: &'a M, geometry: Geometry, write_limit: u64) -> Self {
+        Window { medium, geometry, write_limit, buffer: Vec::new(), start: 0, len: 0 }
     }
 
     #[inline]

@@ -305,8 +305,9 @@ impl Plan {
     }
 
     fn check_log(&self, medium: &impl Medium, stretches: &[Stretch], report: &mut ScrubReport) -> Result<(), Error> {
-        let reach = stretches.last().map_or(0, |last| last.end);
-        let mut scanner = Scanner::new(medium, self.superblock.salt, self.superblock.geometry, &self.record, reach);
+        let write_limit = stretches.last().map_or(0, |last| last.end);
+        let mut scanner =
+            Scanner::new(medium, self.superblock.salt, self.superblock.geometry, &self.record, write_limit);
         for &stretch in stretches {
             let reached = scanner.follow(stretch.start(), stretch.end)?;
             if !reached.is_some_and(|link| stretch.ends_at(link)) {

@@ -5,7 +5,7 @@
 //! about the log is true.
 //!
 //! A *flush proof* records how far the log was durable, so that damage can be told from an interrupted write when the
-//! store is opened. Its *reach* is the position up to which further frames may be written.
+//! store is opened. Its write limit is the position up to which further frames may be written.
 
 use crate::core::control::{CONTROL_MAX_BYTES, Record};
 use crate::core::flush_proof::FlushProof;
@@ -20,8 +20,8 @@ use crate::core::superblock::{Identity, Superblock};
 use crate::medium::{Guarantee, Media, Medium};
 use crate::{Error, FlushProofMode, Frame, Native, Options, ScrubFiles};
 
-/// Distance in bytes from the tail to a flush proof's reach, for a large log buffer. Opening a store reads that far
-/// beyond the end of the log.
+/// Distance in bytes from the tail to a flush proof's write limit, for a large log buffer. Opening a store reads that
+/// far beyond the end of the log.
 const REACH_MAX_BYTES: u64 = 4 << 20;
 /// For a small log buffer, the distance is the buffer's size divided by this number.
 const REACH_DIVISOR: u64 = 8;
@@ -119,7 +119,7 @@ impl<M: Medium> Store<M> {
         self.poison_on_io(result)
     }
 
-    /// Ensures that this many bytes can be written at the tail within the durable reach.
+    /// Ensures that this many bytes can be written at the tail within the durable write limit.
     #[inline]
     pub(crate) fn ensure_write_limit(&mut self, bytes: u64) -> Result<(), Error> {
         let end = self.log.tail() + bytes;

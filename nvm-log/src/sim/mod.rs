@@ -6,8 +6,8 @@
 //! the pieces that the test chooses, in write order, so a unit that was written twice can end up with its old, first or
 //! second value.
 //!
-//! A long run cannot keep its whole history, so [`SimDisk::forgetful`] keeps only unflushed data. Such a disk can crash
-//! only at the current moment ([`SimDisk::lose_power`]), and carries on afterwards.
+//! A long run cannot keep its whole history, so [`SimDisk::without_history`] keeps only unflushed data. Such a disk can
+//! crash only at the current moment ([`SimDisk::lose_power`]), and carries on afterwards.
 
 use std::io;
 use std::ops::Range;

@@ -71,7 +71,7 @@ fn damage_each_byte(steps: &[Step], hits: impl Fn(usize) -> bool) -> Result<u64,
 }
 
 /// A durable frame is lost, along with the flush proof that allowed the next frames. Only frames beyond the other
-/// proof's reach reveal the damage.
+/// proof's write limit reveal the damage.
 pub(super) fn a_lost_flush_proof_hides_no_damage() -> Result<(), String> {
     use Step::{Append, Flush};
     let mut run = Run::format(Tearing::Lines, &options());

@@ -86,7 +86,10 @@ fn flush_proof(random: &mut Random) -> bool {
     let mut medium = store_with(NARROW.flush_proofs[random.index(2)], &bytes).media().store;
     let lines = FlushProofs::read(&medium, NARROW, SALT).expect("the medium is sound");
     let Some(found) = lines.newest() else { return false };
-    assert!(!is_spoilt && lines.write_limit() == u64::MAX, "one line alone tells nothing of the reach: {found:?}");
+    assert!(
+        !is_spoilt && lines.write_limit() == u64::MAX,
+        "one line alone tells nothing of the write limit: {found:?}"
+    );
     found.write(&mut medium, NARROW, SALT).expect("the medium is sound");
     assert_eq!(FlushProofs::read(&medium, NARROW, SALT).expect("the medium is sound").newest(), Some(found));
     true

@@ -151,7 +151,7 @@ fn forged_counters_and_positions_beyond_their_limit_are_refused() {
         ("where reading may begin with area a", Part::Control, 232, 1 << 40),
         ("where reading may begin with area b", Part::Control, 264, 1 << 40),
         ("a flush mark's op", Part::FlushProof, 24, u64::MAX),
-        ("a flush mark's reach, not a multiple of a line", Part::FlushProof, 40, 64 * 150 + 6),
+        ("a flush proof's write limit, not a multiple of a line", Part::FlushProof, 40, 64 * 150 + 6),
     ];
     for (what, part, at, number) in forgeries {
         for images in &images {

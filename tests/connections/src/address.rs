@@ -37,7 +37,7 @@ impl Site {
 }
 
 impl Address {
-    /// Reverses [`Site::text`].
+    /// Reverses [`Site::format_address`].
     pub(crate) fn parse(text: &str) -> Address {
         let port = text.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         match port.expect("an address of the scenario") {

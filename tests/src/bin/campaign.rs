@@ -268,12 +268,12 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Name
     if arguments.common.drivers.is_some() && lockctl.is_none() {
         println!("SKIPPED: commands under lockctl (pass --lockctl, or set LOCK_BIN)");
     }
-    let ground = match space {
+    let testbed = match space {
         None => Testbed::Loopback,
         Some(space) => Testbed::in_namespaces(space, first).map_err(|failure| failure.to_string())?,
     };
     // Without namespaces most of the requested faults cannot be injected, so keep the run short.
-    let fell_back = matches!(ground, Testbed::Loopback) && !arguments.loopback;
+    let fell_back = matches!(testbed, Testbed::Loopback) && !arguments.loopback;
     let minutes = if fell_back { arguments.minutes.min(FALL_BACK_MINUTES) } else { arguments.minutes };
     let until = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
     let mut total = Report::default();
@@ -296,7 +296,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Name
             fault_duration: Duration::from_secs(arguments.round_seconds),
             ..common.clone()
         };
-        match run_round(&settings, &ground).await {
+        match run_round(&settings, &testbed).await {
             Ok(report) => {
                 println!("seed {seed}: {report}");
                 total.add(&report);

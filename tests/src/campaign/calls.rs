@@ -122,7 +122,7 @@ impl Calls {
 
     /// Returns the complete history. All clients must have exited, so that any outstanding call belongs to a killed
     /// client.
-    pub(crate) fn into_history(&mut self) -> History {
+    pub(crate) fn finish_history(&mut self) -> History {
         let mut guaranteed = BTreeMap::new();
         let mut asked = BTreeMap::new();
         for (_, under_way) in std::mem::take(&mut self.in_flight) {
@@ -174,7 +174,7 @@ mod tests {
                 calls.record(client, &ClientMessage::Dropped { op, at: at + 1 });
             }
         }
-        check(&calls.into_history(), View::Users).map_err(|violation| violation.to_string())
+        check(&calls.finish_history(), View::Users).map_err(|violation| violation.to_string())
     }
 
     #[test]
@@ -208,7 +208,7 @@ mod tests {
             }
             calls.record(1, &ClientMessage::Valid { op: 0, until: 0 });
             calls.record(1, &ClientMessage::Valid { op: 0, until });
-            check(&calls.into_history(), View::Users).is_ok()
+            check(&calls.finish_history(), View::Users).is_ok()
         };
         assert_eq!([judged(0), judged(90)], [true, false]);
     }
@@ -221,7 +221,7 @@ mod tests {
             calls.record(client, &ClientMessage::Called { op, session: client, at, lock, options });
             calls.record(client, &ClientMessage::Granted { op, at: at + 1, token, until });
         }
-        assert_eq!(check(&calls.into_history(), View::Users), Ok(()));
+        assert_eq!(check(&calls.finish_history(), View::Users), Ok(()));
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
             calls.record(1, &ClientMessage::Called { op: 0, session: 1, at: 10, lock: 7, options });
             calls.record(2, &ClientMessage::Called { op: 0, session: 2, at: 20, lock: 7, options });
             calls.record(2, &ClientMessage::Granted { op: 0, at: 21, token: second, until: 90 });
-            assert_eq!(check(&calls.into_history(), View::Users), Ok(()));
+            assert_eq!(check(&calls.finish_history(), View::Users), Ok(()));
         }
     }
 
@@ -256,7 +256,7 @@ mod tests {
                 calls.record(1, &ClientMessage::Freed { op: 0, at });
             }
             calls.record(2, &ClientMessage::Permit { op: 0, permit: permit(6, next, 200) });
-            check(&calls.into_history(), View::Users).is_ok()
+            check(&calls.finish_history(), View::Users).is_ok()
         };
         assert_eq!([judged(None, 89), judged(None, 90)], [false, true]);
         assert_eq!([judged(Some(50), 49), judged(Some(50), 50)], [false, true]);

@@ -134,7 +134,7 @@ pub struct StoreRequest {
     pub lock: u64,
     /// Fencing token of the guard.
     pub token: u64,
-    /// As in [`Said::Granted`].
+    /// As in [`ClientMessage::Granted`].
     pub until: u64,
     /// Which store.
     pub store: Store,

@@ -7,9 +7,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::fault::Fault;
 use super::fleet::DEADLINE;
-use super::ground::{client_node, member_node};
 use super::nemesis::{Scene, Undo};
 use super::network::{HUB, Link, LinkFaults};
+use super::testbed::{client_node, member_node};
 use crate::lab::{Checked, wrong};
 use crate::simulator::dice::MILLION;
 

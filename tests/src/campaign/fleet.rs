@@ -34,7 +34,7 @@ pub(crate) struct Reports {
     pub(crate) sessions: BTreeMap<u64, u64>,
     /// The grants to the clients of each language.
     pub(crate) usage: BTreeMap<&'static str, Usage>,
-    /// See [`super::Report::hot_uses`].
+    /// See [`super::Report::hot_acquisitions`].
     pub(crate) hot_acquisitions: u64,
     /// First violation.
     pub(crate) violation: Option<String>,
@@ -81,7 +81,7 @@ impl SharedReports {
     /// Checks the stores and the history once all clients have exited. Returns the number of operations, and whether
     /// the search gave up.
     pub(crate) async fn check(&self) -> Checked<(u64, bool)> {
-        let history = self.open().calls.into_history();
+        let history = self.open().calls.finish_history();
         let operations = history.len() as u64;
         // The search can take a long time, and other rounds may be running on this thread.
         let checked = tokio::task::spawn_blocking(move || locks::check(&history, View::Users)).await;

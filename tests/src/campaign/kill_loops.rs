@@ -5,7 +5,7 @@
 //!
 //! - Locks survive a kill with the same session and token (`ledger.rs`).
 //! - Each member logs what it found at startup, how much it replayed and how long that took. These numbers must be
-//!   consistent with each other, the mode and the clock ([`Return`]).
+//!   consistent with each other, the mode and the clock ([`StartReport`]).
 
 use std::time::Duration;
 

@@ -4,9 +4,9 @@
 //! locks (Kingsbury, "etcd 3.4.3", 2020). Meanwhile, members are killed, stopped and cut off. The checks treat the
 //! service as a black box:
 //!
-//! - Client processes report their calls ([`Said`]) with timestamps from a shared clock. `calls.rs` turns the reports
-//!   into a history, which must be linearizable. No grant may violate the guarantee of an earlier guard. Porcupine can
-//!   check the history a second time (`porcupine.rs`).
+//! - Client processes report their calls ([`ClientMessage`]) with timestamps from a shared clock. `calls.rs` turns the
+//!   reports into a history, which must be linearizable. No grant may violate the guarantee of an earlier guard.
+//!   Porcupine can check the history a second time (`porcupine.rs`).
 //! - A guard that becomes valid again after an outage (`outages.rs`) gives a new guarantee for its old token, so any
 //!   conflicting grant during its suspension violates that guarantee.
 //! - Two `lockctl run` commands never run under the same lock at the same time (`commands.rs`).
@@ -54,7 +54,6 @@ mod driver;
 mod endurance;
 mod fault;
 mod fleet;
-mod ground;
 mod kill_loops;
 mod languages;
 mod ledger;
@@ -74,14 +73,15 @@ mod round;
 mod short_pauses;
 mod space;
 mod stores;
+mod testbed;
 
 pub use client::{ClientSettings, run_calm_client, run_client};
 pub use diary::{AcquireOptions, ClientMessage, Store, StoreRequest, ToClient, Value};
 pub use fault::Fault;
-pub use ground::Testbed;
 pub use kill_loops::KillLoops;
 pub use languages::Languages;
 pub use procedures::RandomOperator;
 pub use report::{Report, Runs, Usage};
 pub use round::{RoundSettings, Violation, run_round};
 pub use space::{Entered, NamespaceFeatures, enter};
+pub use testbed::Testbed;

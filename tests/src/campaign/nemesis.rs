@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::endurance::Delays;
 use super::fault::{Fault, Nodes, link_faults};
 use super::fleet::{Client, ClientConfig};
-use super::ground::{Disks, Testbed, client_node, member_node};
 use super::network::LinkFaults;
 use super::operator::{PendingChange, removal_view_in_log};
+use super::testbed::{Disks, Testbed, client_node, member_node};
 use crate::lab::{Checked, Cluster, Failure, Hosts, StopSignal, monotonic_time};
 use crate::simulator::dice::{Dice, MILLION};
 
@@ -90,7 +90,7 @@ pub(crate) struct Scene<'a> {
 
 impl<'a> Scene<'a> {
     pub(crate) fn new(
-        ground: &'a Testbed,
+        testbed: &'a Testbed,
         disks: Disks,
         cluster: Cluster,
         hosts: Hosts,
@@ -99,7 +99,7 @@ impl<'a> Scene<'a> {
     ) -> Scene<'a> {
         Scene {
             joined: cluster.listed().clone(),
-            testbed: ground,
+            testbed,
             disks,
             cluster,
             hosts,

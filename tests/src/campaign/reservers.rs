@@ -46,7 +46,7 @@ struct State {
     is_ending: bool,
 }
 
-/// An answer with a token. Its holder relies on the lock from `answered` to `until`.
+/// An answer with a token. Its holder relies on the lock from `answered_at` to `until`.
 #[derive(Clone, Debug)]
 struct Guarantee {
     name: LockName,

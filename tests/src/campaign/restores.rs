@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::fault::{Fault, Nodes};
 use super::fleet::{DEADLINE, wait_until_all_granted};
-use super::ground::{client_node, member_node};
 use super::nemesis::Scene;
 use super::network::Link;
 use super::operator::request_change;
 use super::reservers::check_nothing_reserved_until;
+use super::testbed::{client_node, member_node};
 use crate::lab::{Checked, Failure};
 
 /// Covers the clients' leases and the periods of their jobs, whose latest marks a restore can lose.

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep};
 use super::commands::Commands;
 use super::fault::Fault;
 use super::fleet::{ClientConfig, SharedReports, wait_until_all_granted};
-use super::ground::{CLIENTS, Testbed};
 use super::kill_loops::KillLoops;
 use super::languages::Languages;
 use super::many_clients::{self, ManyClients};
@@ -23,6 +22,7 @@ use super::probe::{self, Probe};
 use super::report::{Report, Runs};
 use super::reservers::Reservers;
 use super::restores;
+use super::testbed::{CLIENTS, Testbed};
 use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, log_tail, views};
 use crate::simulator::dice::Dice;
 
@@ -92,20 +92,20 @@ pub struct Violation {
 ///
 /// # Errors
 /// Fails if the service violates an invariant, or if the round cannot be set up.
-pub async fn run_round(settings: &RoundSettings, ground: &Testbed) -> Result<Report, Violation> {
+pub async fn run_round(settings: &RoundSettings, testbed: &Testbed) -> Result<Report, Violation> {
     let mut dice = Dice::new(settings.seed);
     let size = settings.members.unwrap_or(*dice.pick(&[1, 3, 3, 3, 5, 5]));
     let has_tls = settings.tls.unwrap_or(dice.below(2) == 0);
     let threads = settings.network_threads.unwrap_or(*dice.pick(&[0, 0, 1, 3]));
-    let mut scene = match create_scene(settings, ground, Setup { size, has_tls, threads }, &mut dice).await {
+    let mut scene = match create_scene(settings, testbed, Setup { size, has_tls, threads }, &mut dice).await {
         Ok(scene) => scene,
         Err(failure) => return Err(Violation { description: failure.to_string(), evidence: PathBuf::new() }),
     };
-    let traffic = || ground.network().map(Network::traffic).unwrap_or_default();
+    let traffic = || testbed.network().map(Network::traffic).unwrap_or_default();
     let before = traffic();
     let outcome = inject_faults(settings, &mut scene, has_tls || threads > 0).await;
     let after = traffic();
-    if let Some(network) = ground.network() {
+    if let Some(network) = testbed.network() {
         network.heal();
     }
     let outcome = outcome.map(|report| Report {
@@ -132,20 +132,20 @@ pub async fn run_round(settings: &RoundSettings, ground: &Testbed) -> Result<Rep
 
 async fn create_scene<'a>(
     settings: &RoundSettings,
-    ground: &'a Testbed,
+    testbed: &'a Testbed,
     setup: Setup,
     dice: &mut Dice,
 ) -> Checked<Scene<'a>> {
     let Setup { size, has_tls, threads } = setup;
     let witness = settings.witness.unwrap_or(dice.below(3) == 0) && size >= 3;
-    let mut cluster = Cluster::new(&settings.server, ground.places(size, witness)?)?;
+    let mut cluster = Cluster::new(&settings.server, testbed.places(size, witness)?)?;
     cluster.set_listed(1..=size);
     cluster.set_durability(settings.durability.unwrap_or(draw_mode(dice)))?;
     cluster.add_flag(&format!("--network-threads={threads}"));
     if has_tls {
         cluster.enable_tls_with_quotas(many_clients::QUOTA)?;
     }
-    let disks = ground.disks(&cluster, dice)?;
+    let disks = testbed.disks(&cluster, dice)?;
     cluster.pipe_outputs()?;
     let crew = ClientConfig {
         program: settings.program.clone(),
@@ -157,7 +157,7 @@ async fn create_scene<'a>(
         languages: settings.languages.clone(),
         reports: SharedReports::default(),
     };
-    let mut scene = Scene::new(ground, disks, cluster, Hosts::new()?, crew, Dice::new(dice.number()));
+    let mut scene = Scene::new(testbed, disks, cluster, Hosts::new()?, crew, Dice::new(dice.number()));
     scene.verbose = settings.verbose;
     scene.fault_duration = settings.fault_duration;
     (1..=size).try_for_each(|id| scene.launch(id))?;
@@ -242,7 +242,7 @@ async fn inject_faults(settings: &RoundSettings, scene: &mut Scene<'_>, has_many
     scene.cluster.agree_on_state(&anywhere).await?;
     check_logs(scene)?;
     let (operations, undecided) = books.check().await?;
-    let history = books.open().calls.into_history();
+    let history = books.open().calls.finish_history();
     let verdicts = match &settings.porcupine {
         Some(program) => [(porcupine::check(program, &history).await?, 1)].into(),
         None => BTreeMap::new(),
@@ -306,7 +306,7 @@ fn save_evidence(evidence: &Path, what: &str, scene: &Scene<'_>) -> std::io::Res
     fs::write(evidence.join("what.txt"), format!("{what}\n\n{}\n", scene.log.join("\n")))?;
     let mut book = scene.client_config.reports.open();
     fs::write(evidence.join("sessions.txt"), format!("sessions and their clients: {:?}\n", book.sessions))?;
-    book.calls.into_history().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
+    book.calls.finish_history().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
     for id in scene.cluster.places().keys() {
         scene.cluster.unblock_output(*id);
         fs::copy(scene.cluster.log(*id), evidence.join(format!("member-{id}.log")))?;

@@ -1,7 +1,7 @@
 //! The durability modes of a lab cluster, and what survives a crash.
 //!
 //! In `ring` mode, a directory in shared memory represents the memory of a member's host, which outlives the process.
-//! [`Cluster::forget`] removes it, as a host crash would.
+//! [`Cluster::wipe_memory`] removes it, as a host crash would.
 
 use std::path::Path;
 

@@ -54,7 +54,7 @@ impl Fixture {
         Ok(Fixture { cluster, keeper, storm: None, variant: way })
     }
 
-    /// Like [`Stage::quiet`], with load.
+    /// Like [`Fixture::without_load`], with load.
     pub(super) async fn under_load(programs: &Programs, way: Variant, size: u64) -> Checked<Fixture> {
         let mut stage = Fixture::without_load(programs, way, size).await?;
         stage.start_load().await?;

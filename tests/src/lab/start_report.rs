@@ -150,7 +150,7 @@ impl Cluster {
     /// The report on a start that began when the log file had this length, or `None` until the member has caught up.
     ///
     /// # Errors
-    /// See [`Return::parse`].
+    /// See [`StartReport::parse`].
     pub fn start_report(&self, id: u64, since_bytes: u64) -> Checked<Option<StartReport>> {
         StartReport::parse(&self.logged_since(id, since_bytes)?)
     }

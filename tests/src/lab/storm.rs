@@ -1,7 +1,7 @@
 //! A load generator: clients that compete for a few locks while members die.
 //!
 //! Every grant is first checked by the [`Oracle`]. An error in any client stops the load, and is returned by
-//! [`Storm::progress`] or [`Storm::stop`]. The longest gap between grants is measured across all clients.
+//! [`Storm::wait_for_grants`] or [`Storm::stop`]. The longest gap between grants is measured across all clients.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

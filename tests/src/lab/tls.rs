@@ -35,7 +35,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Like [`Cluster::secure`], but with quotas. Ordinary clients never reach theirs, while clients from
+    /// Like [`Cluster::enable_tls`], but with quotas. Ordinary clients never reach theirs, while clients from
     /// [`Cluster::client_with_quota`] share this number of lock entries.
     pub(crate) fn enable_tls_with_quotas(&mut self, lock_entries: usize) -> Checked<()> {
         let path = self.launcher.dir.path().join("rules.toml");

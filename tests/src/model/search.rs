@@ -78,7 +78,7 @@ struct Action<S> {
 
 #[derive(Clone)]
 struct State {
-    /// Index into `Search::ways`, which holds the step that led to this state.
+    /// Index into `Search::predecessors`, which holds the step that led to this state.
     number: u32,
     locals: Box<[u32]>,
     items: Box<[u32]>,

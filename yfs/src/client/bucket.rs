@@ -308,7 +308,7 @@ async fn retry<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn(
     retry_within(Duration::MAX, request).await
 }
 
-/// Like [`repeat`], but starts no new attempt after `limit`.
+/// Like [`retry`], but starts no new attempt after `limit`.
 async fn retry_within<T, F: Future<Output = object_store::Result<T>>>(
     limit: Duration,
     request: impl Fn() -> F,

@@ -155,7 +155,7 @@ pub(crate) enum Query {
     Seek { ino: Ino, from: u32, wants_data: bool },
     /// The blocks in a window that should be moved to new extents.
     Untidy { ino: Ino, window: u32 },
-    /// Like [`Ask::Blocks`], but the answer can include [`Block::Patched`].
+    /// Like [`Query::Blocks`], but the answer can include [`Block::Patched`].
     PatchedBlocks { ino: Ino, first: u32, count: u32 },
 }
 

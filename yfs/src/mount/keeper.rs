@@ -339,7 +339,7 @@ impl Mount {
         session.tidy_in_background().await
     }
 
-    /// Periodically updates the free and used space, and keeps [`Opened::recovery_lock`] held.
+    /// Periodically updates the free and used space, and keeps [`NewSession::recovery_lock`] held.
     async fn refresh(&self, session: &Session, recovery_lock: LockGuard) -> ! {
         let name = recovery_lock.name().clone();
         let mut recovery_lock = Some(recovery_lock);
@@ -432,7 +432,7 @@ impl Mount {
         let store = Arc::clone(&self.store);
         self.settings.lock_client().recovery_group(group, move |dead| {
             let store = Arc::clone(&store);
-            let remove = Command::Remove { lock_cluster: lock_cluster, session: dead.session.0 };
+            let remove = Command::Remove { lock_cluster, session: dead.session.0 };
             async move { store.execute(&remove).await.map(drop).map_err(RecoveryError::new) }
         })
     }

@@ -1,7 +1,7 @@
 //! Tracks the inodes that applications on this host are using.
 //!
 //! An unlinked inode exists as long as a mount is using it. The store must know about that before another mount can
-//! remove the name; see [`OpenFiles::note`]. An inode is in use in three cases:
+//! remove the name; see [`OpenFiles::record_open`]. An inode is in use in three cases:
 //!
 //! - An application has it open.
 //! - This mount has removed its last name, and the kernel still refers to it.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Rows are the keys and values in the store's database, an extent is an immutable sequence of a file's blocks, and an
-//! op is a numbered command in the store's log. A *reader* returns the rows as of one op. The *head* (`Saved`) is the
+//! op is a numbered command in the store's log. A *reader* returns the rows as of one op. The *head* (`HeadRow`) is the
 //! row that holds that op and the file system's totals.
 //!
 //! The new database is renamed to `state.redb` once all its readable extents are in place, and only then are the

@@ -205,7 +205,8 @@ impl StoreService for Service {
         let answers = spawn_blocking(move || answers::answer(&head, &image, fetch.queries)).await;
         let mut answers = answers.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::TooLarge)?;
 
-        // A mount that supports patches sends `Ask::PatchedBlocks`. For other mounts, this member applies the patches.
+        // A mount that supports patches sends `Query::PatchedBlocks`. For other mounts, this member applies the
+        // patches.
         if needs_plain_blocks {
             self.older_mounts.apply_patches(&mut answers).await?;
         }

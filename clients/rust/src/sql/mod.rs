@@ -221,7 +221,7 @@ fn raise_statement(presentations: &[Presentation]) -> String {
     format!("WITH raised AS ({raise}) SELECT {text} FROM raised")
 }
 
-/// Checks each presentation against its line in the result of [`raise`]. Returns the transaction's tag.
+/// Checks each presentation against its line in the result of [`raise_statement`]. Returns the transaction's tag.
 fn check_rows(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> Result<String, Error> {
     let mut lines = rows.split('\n');
     let mut tag = "";

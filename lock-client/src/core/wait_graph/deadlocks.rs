@@ -77,7 +77,7 @@ struct Reduction<'a> {
 }
 
 impl<'a> Reduction<'a> {
-    /// Reduces the graph. The sessions and requests that remain in `waiting` can never be served.
+    /// Reduces the graph. The sessions and requests that remain in `unserved_places` can never be served.
     fn of(graph: &'a WaitGraph) -> Self {
         let sessions = graph.by_session.iter().map(|(&session, places)| (Node::Session(session), places.len()));
         let requests = graph.by_request.iter().map(|(&number, places)| (Node::Request(number), places.len()));

@@ -112,8 +112,8 @@ impl Connection {
         self.server.as_ref().map(|connected| &connected.line)
     }
 
-    /// Starts carrying out the clerk's decision, without waiting. [`Connection::event`] returns the results. If there
-    /// is no server, a call is dropped.
+    /// Starts carrying out the clerk's decision, without waiting. [`Connection::next_event`] returns the results. If
+    /// there is no server, a call is dropped.
     pub(crate) fn carry_out(&mut self, effect: ClerkEffect) {
         match effect {
             ClerkEffect::Searching(tried) => {

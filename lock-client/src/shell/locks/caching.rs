@@ -30,9 +30,9 @@ pub(crate) struct CachePolicy {
     heat: Mutex<Heat>,
     /// The grants that are cached because they are hot, ordered by the boot time of their next check, in ns.
     hot_grants: Mutex<BTreeSet<(u64, LockName, FencingToken)>>,
-    /// The earliest time in `hot`, or `u64::MAX`. It changes only while that mutex is held.
+    /// The earliest time in `hot_grants`, or `u64::MAX`. It changes only while that mutex is held.
     next_check_ns: AtomicU64,
-    /// The number of cached locks; see [`CachedLock::recount`].
+    /// The number of cached locks; see [`CachedLock::update_is_counted`].
     cached_count: AtomicU64,
 }
 

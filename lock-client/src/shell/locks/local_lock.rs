@@ -142,7 +142,7 @@ pub(crate) struct LocalLock {
     lease: Arc<Lease>,
     /// Weak, so that a guard keeps no descriptor of a closed client open.
     context: Weak<LockContext>,
-    /// A copy of [`CachedLock::forced`] for the guards.
+    /// A copy of [`CachedLock::highest_forced_token`] for the guards.
     highest_forced_token: AtomicU64,
     /// Only a hint, so it needs no scheduling point in the thread tests.
     is_pinned: AtomicBool,
@@ -437,7 +437,8 @@ impl LocalLock {
         Some(result)
     }
 
-    /// Lets the core decide. The caller holds both mutexes, and calls [`LocalLock::after`] once it has released them.
+    /// Lets the core decide. The caller holds both mutexes, and calls [`LocalLock::finish_step`] once it has released
+    /// them.
     pub(crate) fn decide<R>(
         &self,
         context: &LockContext,

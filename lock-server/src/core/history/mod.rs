@@ -22,7 +22,7 @@ pub(crate) use clock::Segment;
 pub(crate) use outages::{Clocks, LastActive, OutageDetector, Progress};
 pub(crate) use sampler::{Batch, ObservedRole, SAMPLE_INTERVAL_MS, Sampler};
 
-/// Maximum number of prefixes in [`Dropped`]. Beyond that, all names count as affected.
+/// Maximum number of prefixes in [`DroppedRecords`]. Beyond that, all names count as affected.
 const PREFIXES_MAX: usize = 8;
 
 /// An op, and the service time after it.

@@ -72,7 +72,7 @@ pub(crate) struct OutageDetector {
 }
 
 impl OutageDetector {
-    /// `stored` is the last result of [`OutageDetector::served`] in the previous process.
+    /// `stored` is the last result of [`OutageDetector::last_active`] in the previous process.
     pub(crate) fn new(stored: Option<LastActive>, now: Clocks) -> Self {
         let served = stored.map(|LastActive { real_ms, op, service_us }| {
             let monotonic_ms = now.monotonic_ms.saturating_sub_unsigned(now.real_ms.saturating_sub(real_ms));

@@ -107,10 +107,10 @@ impl Sampler {
         let unbroken = self.previous_without_gap(offset_ms, now_ms);
         self.has_installed_snapshot = false;
 
-        // `settled_ms` is when the member starts recording. After a gap, a backup may still be executing old ops, so it
-        // waits for `SETTLE_MS`. A primary does not need to wait, and neither does a backup at its first sample,
+        // `records_from_ms` is when the member starts recording. After a gap, a backup may still be executing old ops,
+        // so it waits for `SETTLE_MS`. A primary does not need to wait, and neither does a backup at its first sample,
         // because it has just caught up.
-        let settled_ms = if role == ObservedRole::Primary || self.previous.is_none() {
+        let records_from_ms = if role == ObservedRole::Primary || self.previous.is_none() {
             0
         } else if let Some(previous) = unbroken {
             previous.records_from_ms
@@ -120,13 +120,9 @@ impl Sampler {
         // The offset is wall-clock time minus service time, so it falls while a backup executes old ops. Comparing with
         // its maximum also detects a fall that is spread over many samples.
         let greatest_offset_ms = unbroken.map_or(offset_ms, |previous| previous.offset_ms.max(offset_ms));
-        self.previous = Some(PreviousSample {
-            op: now.op,
-            at_ms: now_ms,
-            offset_ms: greatest_offset_ms,
-            records_from_ms: settled_ms,
-        });
-        if now_ms < settled_ms {
+        self.previous =
+            Some(PreviousSample { op: now.op, at_ms: now_ms, offset_ms: greatest_offset_ms, records_from_ms });
+        if now_ms < records_from_ms {
             return None;
         }
         self.up_to_date_ms = Some(now_ms);
@@ -173,8 +169,8 @@ impl Sampler {
         (is_long || is_loss || record.kind == Kind::Run).then_some(one)
     }
 
-    /// One slice of the ongoing uses that match the selection; see [`Machine::ongoing_uses`]. Their end time is when
-    /// this member was last up to date.
+    /// One slice of the ongoing uses that match the selection; see [`Machine::ongoing_history_entries`]. Their end time
+    /// is when this member was last up to date.
     pub(crate) fn ongoing(
         &self,
         machine: &Machine,

@@ -202,7 +202,7 @@ impl<N: Clone, E: LoggedChange> ChangeLog<N, E> {
         is_current.then(|| watch.notifier.clone())
     }
 
-    /// Returns a prefix's changes from a position on, or [`Logged::LOST`] if the log may be missing some.
+    /// Returns a prefix's changes from a position on, or [`LoggedChange::LOST`] if the log may be missing some.
     pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> E::Answer {
         let mut next = self.next();
         let Some(watch) = self.prefixes.get_mut(prefix) else { return E::LOST };

@@ -97,7 +97,7 @@ impl Retryer {
     }
 
     /// Returns the next call to make. Call this until it returns `None`. For each call, either report its completion as
-    /// [`RetryerEvent::Ended`], or call [`Retryer::not_connected`] immediately.
+    /// [`RetryerEvent::CallEnded`], or call [`Retryer::not_connected`] immediately.
     pub fn next_call(&mut self, now: Duration) -> Option<Call> {
         while let Some(&(_, session)) = self.schedule.first().filter(|(at, _)| *at <= now) {
             if let Some(call) = self.process_session(now, session) {

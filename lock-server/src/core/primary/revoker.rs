@@ -58,10 +58,10 @@ pub enum RevokerEvent {
 pub enum Action {
     /// Wake all clients that are waiting for notices, so that they look for the primary.
     WakeClients,
-    /// Call the client, and either report the completion as [`RevokerEvent::Ended`] or call [`Revoker::not_connected`]
-    /// immediately.
+    /// Call the client, and either report the completion as [`RevokerEvent::CallEnded`] or call
+    /// [`Revoker::not_connected`] immediately.
     Call(Call),
-    /// Call [`Machine::outstanding_revokes`] with these arguments, and then [`Revoker::derived`]
+    /// Call [`Machine::outstanding_revokes`] with these arguments, and then [`Revoker::on_derived`]
     /// before anything else.
     Derive {
         /// The last revoke of the previous page.
@@ -69,7 +69,7 @@ pub enum Action {
         /// Maximum number of revokes to return.
         limit: usize,
     },
-    /// Call [`pages`], and then [`Revoker::looked`] before anything else.
+    /// Call [`read_pages`], and then [`Revoker::on_pages_read`] before anything else.
     ReadPages(Vec<PageRequest>),
 }
 
@@ -260,7 +260,8 @@ impl Revoker {
         }
     }
 
-    /// Takes the result of [`Action::Look`]: a page for each session, or `None` if the replica thread was too busy.
+    /// Takes the result of [`Action::ReadPages`]: a page for each session, or `None` if the replica thread was too
+    /// busy.
     pub fn on_pages_read(&mut self, now: Duration, wanted: Vec<PageRequest>, pages: Option<Vec<Vec<Notice>>>) {
         let Some(pages) = pages else {
             for PageRequest { session, .. } in wanted {
@@ -385,7 +386,7 @@ impl PendingSession {
     }
 }
 
-/// A page of each session's notices, with at most [`NOTICES_MAX`] of them, for [`Revoker::looked`].
+/// A page of each session's notices, with at most [`NOTICES_MAX`] of them, for [`Revoker::on_pages_read`].
 pub fn read_pages(machine: &Machine, wanted: &[PageRequest]) -> Vec<Vec<Notice>> {
     let page = |PageRequest { session, after }: &PageRequest| match after {
         None => machine.revokes_of(*session, NOTICES_MAX).0,

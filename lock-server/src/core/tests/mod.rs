@@ -57,7 +57,7 @@ pub(crate) fn token(outcome: &Outcome) -> FencingToken {
     }
 }
 
-/// A primary whose ops commit immediately, with clients that answer every call unless `is_deaf` is set.
+/// A primary whose ops commit immediately, with clients that answer every call unless `ignores_calls` is set.
 pub(crate) struct Primary {
     pub(crate) machine: Machine,
     pub(crate) ticker: Ticker<u64>,

@@ -483,8 +483,8 @@ impl Service {
 
     /// Returns a message for the operator if this member is the primary of a cluster that is waiting for old members.
     pub(super) fn check_old_members(&self) -> Result<(), String> {
-        let pulse = *self.edge.state_summary.borrow();
-        if pulse.serving.is_some()
+        let state_summary = *self.edge.state_summary.borrow();
+        if state_summary.serving.is_some()
             && let Some(awaited) = self.edge.old_members.last()
         {
             return Err(awaited.to_string());

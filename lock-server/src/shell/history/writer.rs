@@ -29,7 +29,7 @@ pub(super) enum Message {
     LastActive(LastActive),
     /// Asks for the coverage that has not been written yet.
     GetCoverage(Sender<Option<Coverage>>),
-    /// Writes that coverage, and then answers like `Ask`.
+    /// Writes that coverage, and then answers like `GetCoverage`.
     Finish(Sender<Option<Coverage>>),
 }
 

@@ -101,10 +101,10 @@ impl LockFamilies {
             timeout(VISIT_TIMEOUT, UsageReport::read(handle, &self.resources, &self.counters.shown_names))
         );
 
-        // The pulse is a summary of the replica's state that needs no visit. Its shortest lease is only a fallback,
+        // The summary of the replica's state needs no visit. Its shortest lease is only a fallback,
         // because it includes the ticker's leases for marks and parked locks.
-        let pulse = *self.state_summary.borrow();
-        let mut shortest_lease = pulse.shortest_lease;
+        let state_summary = *self.state_summary.borrow();
+        let mut shortest_lease = state_summary.shortest_lease;
         if let Ok(Some(mut report)) = report {
             // Ops replayed after a start are not new events. `waiters` is a gauge, so it is kept.
             if report.is_replaying {
@@ -112,7 +112,7 @@ impl LockFamilies {
                 report.permits = PermitStatistics::default();
             }
             report_machine(page, &report);
-            add_tokens(page, &report, &pulse, handle);
+            add_tokens(page, &report, &state_summary, handle);
             shortest_lease = report.shortest_lease;
         }
         if let Ok(Some(oldest)) = oldest {
@@ -120,7 +120,7 @@ impl LockFamilies {
         }
         page.value(&SHORTEST_LEASE, shortest_lease.unwrap_or_default().as_secs_f64());
 
-        let term = pulse.serving.map(|serving| serving.term);
+        let term = state_summary.serving.map(|serving| serving.term);
         self.jobs.write(page, handle, term, &self.counters.shown_names).await;
         if let Ok(Some(usage)) = usage {
             usage.write(page);
@@ -227,9 +227,9 @@ fn report_machine(page: &mut Page, report: &MachineReport) {
 }
 
 /// Reports whether fencing tokens follow wall-clock time. The primary also reports how far ahead of it they are.
-fn add_tokens(page: &mut Page, report: &MachineReport, pulse: &StateSummary, handle: &Handle) {
+fn add_tokens(page: &mut Page, report: &MachineReport, state_summary: &StateSummary, handle: &Handle) {
     page.value(&CLOCK_TOKENS, u8::from(report.has_clock_tokens));
-    let ahead_us = if report.has_clock_tokens && pulse.serving.is_some() {
+    let ahead_us = if report.has_clock_tokens && state_summary.serving.is_some() {
         report.newest_token.saturating_sub(handle.majority_time_us())
     } else {
         0

@@ -206,7 +206,7 @@ pub(crate) enum Skipped {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RequestResult {
     Held(Vec<HeldLock>),
-    /// The caller waits until [`Effect::Over`] and asks again. If it stops waiting earlier, it
+    /// The caller waits until [`Effect::EndWait`] and asks again. If it stops waiting earlier, it
     /// calls [`Sessions::leave`](super::Sessions::leave).
     Waits(WaitId),
 }

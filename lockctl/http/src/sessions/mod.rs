@@ -116,8 +116,8 @@ impl<G: Grant> Sessions<G> {
         self.request(now, key, |session, effects| Ok(session.close(sent, effects)))
     }
 
-    /// Renews the session. Returns whether [`Sessions::ask`] would merely start a new wait, in which case the request
-    /// can fail without calling it.
+    /// Renews the session. Returns whether [`Sessions::request_locks`] would merely start a new wait, in which case the
+    /// request can fail without calling it.
     pub(crate) fn is_new(
         &mut self,
         now: Duration,

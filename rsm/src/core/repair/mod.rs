@@ -162,7 +162,7 @@ impl Repair {
             fetched_ops: BTreeMap::new(),
         };
 
-        // The repair rewrites only the entries after `untouched`.
+        // The repair rewrites only the entries after `unchanged_upto`.
         if let Some((before_gap, _)) = repair.first_gap() {
             repair.unchanged_upto = before_gap;
         } else {

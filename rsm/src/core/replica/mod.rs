@@ -158,7 +158,7 @@ impl<M: StateMachine> Replica<M> {
         self.process_pending_without_entries(now, out);
     }
 
-    /// Like [`Replica::settle`], but commands keep waiting, as they do while the window is full.
+    /// Like [`Replica::process_pending`], but commands keep waiting, as they do while the window is full.
     pub(crate) fn process_pending_without_entries(&mut self, now: Micros, out: &mut Output) {
         self.execute(out);
         self.step_snapshot(out);

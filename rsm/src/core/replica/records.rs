@@ -61,7 +61,7 @@ impl Records {
         self.view_entry_record
     }
 
-    /// Whether the last control record has this view, and is durable when the record [`Self::entered`] is.
+    /// Whether the last control record has this view, and is durable when the record [`Self::view_entry_record`] is.
     pub(super) fn entered_covers(&self, view: u64) -> bool {
         let (control, number) = &self.control;
         *number <= self.view_entry_record && control.config.as_ref().is_some_and(|config| config.last.number == view)

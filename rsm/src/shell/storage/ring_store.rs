@@ -12,7 +12,7 @@
 //! 3. *An empty store* for a new incarnation. If the member has found a complete memory that is not the current one, it
 //!    refuses to start instead, because the current one may still exist.
 //!
-//! A [`Life`] is what the data directory stores: the incarnation, its mirror record and its control record.
+//! A [`IncarnationState`] is what the data directory stores: the incarnation, its mirror record and its control record.
 //!
 //! A memory gets its number last, so a half-filled one is never used. The data directory records that number just
 //! beforehand, and after a crash in between, the member copies from its mirror again.

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::sequence::{STEP_PREFIX, Sequence};
 use super::site;
 use super::step::{Action, FIXED_SEQUENCES, Step, join_with_commas};
-use crate::campaign::ground::Testbed;
 use crate::campaign::space::NamespaceFeatures;
+use crate::campaign::testbed::Testbed;
 use crate::lab::{Checked, Failure, wrong};
 use crate::simulator::dice::Dice;
 

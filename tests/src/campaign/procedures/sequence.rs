@@ -14,9 +14,9 @@ use super::site::{self, FORWARD_PORT, HOSTS, Member, PORT, ROOT, endpoints, log_
 use super::step::{Action, Step, join_with_commas};
 use crate::campaign::fault::Nodes;
 use crate::campaign::fleet::{Client, ClientConfig, DEADLINE, SharedReports, wait_until_all_granted};
-use crate::campaign::ground::{MEMBERS_MAX, Testbed, client_node};
 use crate::campaign::languages::Languages;
 use crate::campaign::network::{HUB, Link};
+use crate::campaign::testbed::{MEMBERS_MAX, Testbed, client_node};
 use crate::lab::{Checked, client_tls, wrong};
 use crate::simulator::dice::Dice;
 
@@ -73,9 +73,9 @@ pub(super) struct Sequence {
 }
 
 impl Sequence {
-    pub(super) fn new(ground: Testbed, has_earlier_version: bool) -> Sequence {
+    pub(super) fn new(testbed: Testbed, has_earlier_version: bool) -> Sequence {
         Sequence {
-            testbed: ground,
+            testbed,
             has_earlier_version,
             setup_choices: Vec::new(),
             members: Vec::new(),
@@ -225,7 +225,7 @@ impl Sequence {
 
     /// Saves the history and the logs.
     pub(super) fn save_evidence(&self, evidence: &Path) -> std::io::Result<()> {
-        self.reports.open().calls.into_history().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
+        self.reports.open().calls.finish_history().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
         site::logs().try_for_each(|(host, log)| fs::write(evidence.join(format!("host-{host}.log")), log))
     }
 

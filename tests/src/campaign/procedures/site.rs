@@ -13,9 +13,9 @@ use std::time::{Duration, SystemTime};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::campaign::ground::{MEMBERS_MAX, SPARES};
 use crate::campaign::network::address;
 use crate::campaign::space::NamespaceFeatures;
+use crate::campaign::testbed::{MEMBERS_MAX, SPARES};
 use crate::lab::{Checked, wrong};
 
 pub(super) const ROOT: &str = "/run/site";
@@ -84,7 +84,7 @@ impl Member {
     }
 }
 
-/// Creates the operator's machine. Only a process inside the namespaces has a [`Space`].
+/// Creates the operator's machine. Only a process inside the namespaces has a [`NamespaceFeatures`].
 pub(super) async fn create(_: NamespaceFeatures, current: &Path, earlier: Option<&Path>) -> Checked<()> {
     fs::create_dir_all(format!("{ROOT}/tools"))?;
     fs::write(format!("{ROOT}/tools.sh"), include_str!("tools.sh"))?;

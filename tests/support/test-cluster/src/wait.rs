@@ -12,7 +12,7 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Like [`found`], for a condition that makes calls.
+/// Like [`until_some`], for a condition that makes calls.
 pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     until_some(what, async || holds().await.then_some(())).await;
 }

@@ -33,11 +33,11 @@ use super::rows::{Base, Changes, Rows};
 use crate::model::service::{Marker, Totals};
 
 const MARKER_START: &[u8; 4] = b"YFS\x02";
-/// The format version, stored as the first byte of [`Saved`].
+/// The format version, stored as the first byte of [`HeadRow`].
 const FORMAT: u8 = 2;
 /// The format version if blocks can have patches. Older versions of yfs reject it.
 const FORMAT_WITH_PATCHES: u8 = 3;
-/// The format version if mounts can also replay their logs. [`Removed`] then follows the other fields.
+/// The format version if mounts can also replay their logs. [`RemovedMounts`] then follows the other fields.
 const FORMAT_WITH_REPLAYS: u8 = 4;
 
 /// A checkpoint starts when the recent changes take up this much memory, in bytes.

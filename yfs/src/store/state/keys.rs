@@ -2,7 +2,7 @@
 //!
 //! | key | value, encoded with postcard |
 //! |---|---|
-//! | 0 | `Saved`: the checkpoint's op, and the head |
+//! | 0 | `HeadRow`: the checkpoint's op, and the head |
 //! | 1, inode, 0 to 4, name or block | `Object` |
 //! | 1, inode, 5 | number of blocks in the file that are not holes |
 //! | 2, mount, number | `ExtentUse` |

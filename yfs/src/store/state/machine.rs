@@ -403,7 +403,7 @@ impl Store {
         Ok(())
     }
 
-    /// Like [`Store::make`], but also rejects a change to a file that another mount has removed (Y13).
+    /// Like [`Store::apply_record`], but also rejects a change to a file that another mount has removed (Y13).
     fn apply_replayed_record(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
         replays::check(&self.image, &record)?;
         self.apply_record(id, record)

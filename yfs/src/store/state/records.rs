@@ -73,8 +73,8 @@ fn changed_inode(change: &Change) -> Option<Ino> {
     }
 }
 
-/// Validates the lengths and offsets in a change, because they come from a client and [`make`] relies on them. Returns
-/// the problem, phrased to complete a sentence about the inode.
+/// Validates the lengths and offsets in a change, because they come from a client and [`apply_changes`] relies on them.
+/// Returns the problem, phrased to complete a sentence about the inode.
 fn invalid_value_problem(change: &Change) -> Option<&'static str> {
     match change {
         Change::Entry(_, name, _) | Change::Attribute(_, name, _) if name.is_empty() || name.len() > NAME_MAX_BYTES => {

@@ -1,8 +1,8 @@
 //! The hooks through which ops tell the recorder that a hold or wait has ended.
 //!
 //! The history records a hold or wait if it is *long*, meaning that it began at or before the op that the member passed
-//! to [`Machine::record_uses`]. It also records every hold that ends in a *fault*: a forced release, or a session that
-//! died without closing. *Minor* records are dropped first when space runs short. The *blockers* of a wait are the
+//! to [`Machine::record_history`]. It also records every hold that ends in a *fault*: a forced release, or a session
+//! that died without closing. *Minor* records are dropped first when space runs short. The *blockers* of a wait are the
 //! holders that delayed it.
 //!
 //! A lock's token is the number of the op that granted it, while a queue position and a permit's token are the number

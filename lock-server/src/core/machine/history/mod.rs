@@ -21,10 +21,10 @@ use crate::core::history::{DroppedRecords, HistoryEntry, Moment, Progress};
 use blockers::Blockers;
 use runs::OngoingRun;
 
-/// Maximum number of uses buffered for [`Machine::take_uses`]. Minor ones may only fill half of the buffer.
+/// Maximum number of uses buffered for [`Machine::take_history_entries`]. Minor ones may only fill half of the buffer.
 const HISTORY_ENTRIES_MAX: usize = 2048;
 
-/// Determines how much of the buffer a record may fill. See [`USES_MAX`].
+/// Determines how much of the buffer a record may fill. See [`HISTORY_ENTRIES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Importance {
     Minor,
@@ -72,8 +72,8 @@ impl Recorder {
 }
 
 impl Machine {
-    /// Collects uses starting with the next op. Those that began at or before `long_upto` count as long. Installing a
-    /// snapshot stops the collection.
+    /// Collects uses starting with the next op. Those that began at or before `long_cutoff_op` count as long.
+    /// Installing a snapshot stops the collection.
     pub(crate) fn record_history(&mut self, long_upto: u64) {
         let recorder = &mut self.effects.history;
         recorder.long_cutoff_op = long_upto;
@@ -154,7 +154,7 @@ impl Sessions {
         }
     }
 
-    /// Creates a non-minor [`Use`] from a record, with its session's owner.
+    /// Creates a non-minor [`HistoryEntry`] from a record, with its session's owner.
     fn new_history_entry(&self, record: Record, start: Moment) -> HistoryEntry {
         let owner = self.get(record.session).map(|entry| entry.owner.clone()).unwrap_or_default();
         HistoryEntry { record, owner, start, is_minor: false }

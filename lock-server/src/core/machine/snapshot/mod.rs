@@ -23,7 +23,7 @@
 //!
 //! # Replay
 //!
-//! A snapshot is the state at one op. An op at or below `applied` is not executed again, whether it
+//! A snapshot is the state at one op. An op at or below `applied_op` is not executed again, whether it
 //! comes from the log or from a batch that begins before the snapshot.
 
 mod locks;
