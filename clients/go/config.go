@@ -248,8 +248,8 @@ func endpointProblem(text string) string {
 // certificates provides the TLS settings for each new connection.
 type certificates struct {
 	cert, key, ca, cluster string
-	// The certificate, key and CA, for those that come from the credentials. The corresponding path then holds a
-	// description. They are functions so that reflection-based printers cannot find the key.
+	// The PEM text of the certificate, key and CA, or nil for one that is read from a file. If a text is set, its path
+	// field holds a label for errors. The texts are functions so that reflection-based printers cannot find the key.
 	texts [3]func() []byte
 
 	mu sync.Mutex

@@ -161,7 +161,7 @@ for (const [framework, server] of Object.entries({
   });
 }
 
-test('the compiler knows the names of a set, and that every lock has confirm', async () => {
+test('the types expose the names in a lock set, and confirm() on every lock', async () => {
   const text = `
     import type { Callback, Client, Lock, LockOptions, SetOptions } from 'plumeria';
     declare const locks: Client, names: string[], options: SetOptions, double: Lock;

@@ -345,7 +345,7 @@ impl Connection {
     pub(crate) fn health(&self, now_ns: u64, pace: &Pace) -> Health {
         if self.silence_deadline_ns().is_some_and(|silent_ns| now_ns >= silent_ns) {
             Health::Silent
-        } else if self.late_ns(pace).is_some_and(|late_ns| now_ns >= late_ns) {
+        } else if self.late_at_ns(pace).is_some_and(|late_at_ns| now_ns >= late_at_ns) {
             Health::Late
         } else {
             Health::Responsive
@@ -374,7 +374,7 @@ impl Connection {
     }
 
     /// The boot time at which the connection becomes late if no answer arrives, in ns.
-    pub(crate) fn late_ns(&self, pace: &Pace) -> Option<u64> {
+    pub(crate) fn late_at_ns(&self, pace: &Pace) -> Option<u64> {
         // Only the first attach can be late. An overloaded primary gets another after every silence, which would
         // otherwise trigger a new search immediately.
         let attach_ns = match &self.attaching {
@@ -385,6 +385,6 @@ impl Connection {
         let status_ns = self.members_ns.map(|(_, due_ns)| due_ns);
         let others = [attach_ns, renewal_ns, status_ns].into_iter().flatten();
         let due_ns = self.calls.values().copied().chain(others).min()?;
-        Some(self.response_times.late_ns(due_ns, pace))
+        Some(self.response_times.late_at_ns(due_ns, pace))
     }
 }

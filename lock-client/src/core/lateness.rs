@@ -45,7 +45,7 @@ impl ResponseTimes {
     }
 
     /// The boot time at which an answer that is due at `due_ns` becomes late, in ns.
-    pub(crate) fn late_ns(&self, due_ns: u64, pace: &Pace) -> u64 {
+    pub(crate) fn late_at_ns(&self, due_ns: u64, pace: &Pace) -> u64 {
         after(after(due_ns, self.suspicion_timeout()).max(self.quiet_until_ns), pace.search_delay())
     }
 }

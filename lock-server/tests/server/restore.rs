@@ -546,7 +546,7 @@ fn a_drill_on_a_retired_host_delays_a_start_only_while_it_runs() {
 }
 
 #[test]
-fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_view() {
+fn a_differently_named_cluster_blocks_startup_only_if_its_address_is_in_the_stored_view() {
     run(async {
         let mut cluster = Cluster::start(2).await;
         job(&cluster, "a").await;

@@ -54,7 +54,7 @@ impl<L: SharedSession> Clerk<L> {
         let times_ns = match &self.search {
             None => {
                 let upkeep_ns = self.upkeep.next_ns(&self.pool, connection);
-                [Some(upkeep_ns), connection.late_ns(&self.pool.pace), connection.silence_deadline_ns()]
+                [Some(upkeep_ns), connection.late_at_ns(&self.pool.pace), connection.silence_deadline_ns()]
             }
             Some(search) if search.old_connection_state == OldConnectionState::Late => {
                 [search.next_ns, None, connection.silence_deadline_ns()]

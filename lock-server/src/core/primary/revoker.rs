@@ -2,12 +2,12 @@
 //! and which dead sessions they must recover. It repeats each notice until an op makes it obsolete.
 //!
 //! Why this is safe: the revoker can lose everything it knows without harm. It only remembers which sessions had
-//! notices and when to look at them again, and each look derives the notices from the machine's state. New revokes are
-//! sent immediately, without a look. An obsolete revoke does no harm, because it identifies its grant. If an event, a
-//! call or a connection is lost, the next look makes up for it. At most one call per client is in flight.
+//! notices and when to check them again, and each check derives the notices from the machine's state. New revokes are
+//! sent immediately, without a check. An obsolete revoke does no harm, because it identifies its grant. If an event, a
+//! call or a connection is lost, the next check makes up for it. At most one call per client is in flight.
 //!
-//! The revoker reads the machine in two ways, both paged. A *look* reads the notices of some sessions. To *derive* is
-//! to read the revokes of all sessions, which finds the sessions that need a look.
+//! The revoker reads the machine in two ways, both paged. A *check* reads the notices of some sessions. To *derive* is
+//! to read the revokes of all sessions, which finds the sessions that need a check.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -22,7 +22,7 @@ use crate::core::machine::{Machine, Revoke};
 const REPEAT_DELAY: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(2);
 /// Delay between two pages of a session's revokes.
 const NEXT_PAGE_DELAY: Duration = Duration::from_millis(10);
-/// Maximum number of new notices buffered for a session while a call to it is in flight. The next look finds the rest.
+/// Maximum number of new notices buffered for a session while a call to it is in flight. The next check finds the rest.
 const UNSENT_MAX: usize = 4 * NOTICES_MAX;
 /// Maximum number of sessions looked at in one visit to the replica thread, which then takes at most a few ms.
 const CHECKED_SESSIONS_MAX: usize = 16;
@@ -132,7 +132,7 @@ impl Revoker {
                 for (revoke, told_by_grant) in revokes {
                     let session = revoke.session;
                     // A holder that learned about the waiters from its grant releases the lock on its own. It still
-                    // needs a look, which sends the revoke later if the lock stays held.
+                    // needs a check, which sends the revoke later if the lock stays held.
                     let notice = if told_by_grant { None } else { Some(revoke.into()) };
                     self.on_notice(now, session, notice);
                 }
@@ -186,12 +186,12 @@ impl Revoker {
             return Some(Action::Derive { after: Some((*last, name.clone())), limit: DERIVE_MAX });
         }
 
-        // Scheduled looks, which repeat notices, come after all new work.
+        // Scheduled checks, which repeat notices, come after all new work.
         let wanted = self.due_checks(now);
         if wanted.is_empty() { None } else { Some(Action::ReadPages(wanted)) }
     }
 
-    /// The next page of each session whose look is due, for at most [`CHECKED_SESSIONS_MAX`] sessions.
+    /// Requests the next page of notices for each session whose check is due, up to [`CHECKED_SESSIONS_MAX`] sessions.
     fn due_checks(&self, now: Duration) -> Vec<PageRequest> {
         let due = self.schedule.iter().take_while(|(at, _)| *at <= now).take(CHECKED_SESSIONS_MAX);
         let wanted = due.map(|&(_, session)| {
@@ -201,7 +201,7 @@ impl Revoker {
         wanted.collect()
     }
 
-    /// The next [`Action::Call`] with unsent notices. It does not need a look at the machine.
+    /// The next [`Action::Call`] with unsent notices. It does not need to read the machine.
     fn next_unsent_call(&mut self, now: Duration) -> Option<Call> {
         while let Some(session) = self.sessions_with_unsent.pop_first() {
             if let Some(call) = self.call_with_unsent(now, session) {
@@ -274,11 +274,11 @@ impl Revoker {
         }
     }
 
-    /// Schedules a look at a session that has a notice. If `notice` is given, it is also sent immediately.
+    /// Schedules a check of a session that has a notice. If `notice` is given, it is also sent immediately.
     fn on_notice(&mut self, now: Duration, session: SessionId, notice: Option<Notice>) {
         self.sessions_with_unsent.insert(session);
 
-        // A new notice must not delay a look that is already scheduled.
+        // A new notice must not delay a check that is already scheduled.
         let at = now + *REPEAT_DELAY.start();
         let at = self.pending.get(&session).map_or(at, |asked| asked.check_at.min(at));
         self.schedule_check(session, at);
@@ -292,7 +292,7 @@ impl Revoker {
         }
     }
 
-    /// Reschedules the look at the session to this time.
+    /// Reschedules the check of the session to this time.
     fn schedule_check(&mut self, session: SessionId, at: Duration) {
         let new = || PendingSession {
             unsent: Vec::new(),
@@ -345,7 +345,7 @@ impl Revoker {
         }
         let Some(asked) = self.pending.get_mut(&session) else { return };
 
-        // Only one call may be in flight, so this page is dropped. The next look reads it again.
+        // Only one call may be in flight, so this page is dropped. The next check reads it again.
         if asked.is_in_flight(now) {
             let wait = asked.back_off();
             return self.schedule_check(session, now + wait);

@@ -139,7 +139,7 @@ pub fn stored_view(dir: &Path) -> Option<View> {
     Some(control.ok()?.config?.last)
 }
 
-/// The highest op that a store mentions, damaged ones included. 0 if there is none. The store must
+/// Returns the highest op number in the store, including those in damaged ranges, or 0 if it has no ops. The store must
 /// not be in use.
 ///
 /// # Errors
