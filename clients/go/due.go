@@ -24,7 +24,7 @@ const (
 // runPoller polls a job's latest run on behalf of one call.
 type runPoller struct {
 	period Period
-	// Whether the period was already over when the call began, which means that it was chosen on purpose.
+	// Whether the caller chose a period that was already over.
 	isBackfill bool
 	// Cancelled by the job's caller to stop all polls.
 	ctx context.Context

@@ -97,7 +97,8 @@ func (c *Client) RunOnceWith(ctx context.Context, name string, schedule Schedule
 	if err := c.awaitPeriod(ctx, name, period.Start.Sub(now)); err != nil {
 		return Once{Period: period}, markNotStarted(err)
 	}
-	once, err := c.runJob(ctx, Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}, job, given)
+	current := Job{Name: name, Period: period, RetryAfterFailure: schedule.RetryAfterFailure}
+	once, err := c.runJob(ctx, current, periodFromClock, job, given)
 	// Two periods from the same schedule are either equal or disjoint.
 	if mark := once.Done; mark != nil && mark.Period.Start.Before(period.End) &&
 		!(mark.Period.Start.Equal(period.Start) && mark.Period.End.Equal(period.End)) {
@@ -136,7 +137,7 @@ func (c *Client) RunJob(ctx context.Context, job Job, work func(context.Context,
 // call stops waiting for a primary when the job's period ends, unless that period was already over.
 func (c *Client) RunJobWith(ctx context.Context, job Job, work func(context.Context, Run) error,
 	given ...Option) (JobResult, error) {
-	once, err := c.runJob(ctx, job, work, given)
+	once, err := c.runJob(ctx, job, periodFromCaller, work, given)
 	result := JobResult{Once: once}
 	if err == nil && !once.Ran && once.Done == nil {
 		if state, err := c.Inspect(ctx, job.Name); err == nil && len(state.Holders) > 0 {
@@ -146,7 +147,15 @@ func (c *Client) RunJobWith(ctx context.Context, job Job, work func(context.Cont
 	return result, err
 }
 
-func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context, Run) error,
+// periodSource says who chose a job's period. Only the caller chooses a past period on purpose.
+type periodSource int
+
+const (
+	periodFromClock periodSource = iota
+	periodFromCaller
+)
+
+func (c *Client) runJob(ctx context.Context, job Job, source periodSource, work func(context.Context, Run) error,
 	given []Option) (once Once, err error) {
 	once.Period = job.Period
 	defer func() {
@@ -169,7 +178,8 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	}
 	polling, stopPolling := context.WithCancel(c.context)
 	defer stopPolling()
-	o.poller = &runPoller{period: job.Period, isBackfill: o.periodLeft <= 0, ctx: polling}
+	isBackfill := source == periodFromCaller && o.periodLeft <= 0
+	o.poller = &runPoller{period: job.Period, isBackfill: isBackfill, ctx: polling}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
 	if errors.Is(err, ErrInUse) && !errors.Is(err, context.DeadlineExceeded) {
 		if skip, isOwn := errors.AsType[*Error](err); isOwn {

@@ -6,6 +6,7 @@ import time
 from cluster import wait_until
 from driver import Driver, kinds
 from relay import RENEW, RENEW_WAITS
+from relay import BEGIN_RUN
 from stage import SHORT_LEASE_MS, Stage
 from test_transfers import HOUR_MS, park, send_claim
 
@@ -64,7 +65,7 @@ class Holder:
         self.loss(key, "confirm")
 
 
-def clients_without_session(stage: Stage, *settings: dict[str, int]) -> list[Driver]:
+def clients_without_session(stage: Stage, *settings: dict) -> list[Driver]:
     """Some drivers connect before their first command, so their sessions are ended first."""
     clients = [stage.client(lease_ms=15_000, **each) for each in settings]
     eager = [client for client in clients if client.state()[0] != "idle"]
@@ -72,6 +73,21 @@ def clients_without_session(stage: Stage, *settings: dict[str, int]) -> list[Dri
         stage.cluster.evict(client.process.pid, "--now")
     wait_until("the notices of the loss", lambda: all(it.state()[1] for it in eager))
     return clients
+
+
+def test_l35_a_job_whose_period_ends_while_its_session_opens_does_not_wait(
+    stage: Stage,
+) -> None:
+    relay = stage.relay()
+    [client] = clients_without_session(stage, {"endpoints": relay.address})
+    stage.client().acquire("report")
+    relay.stalls_calls = True
+    job = client.send("once", "report", 200)
+    time.sleep(0.7)
+    relay.stalls_calls = False
+    client.expect(job, "skipped")
+    # A call that waits until the holder has had the lock for 5 s polls 14 times.
+    assert relay.answers[BEGIN_RUN] < 11
 
 
 def test_c6_a_call_waits_for_a_primary_as_long_as_configured(stage: Stage) -> None:

@@ -69,21 +69,6 @@ def test_l35_a_job_does_not_wait_beyond_its_period(stage: Stage) -> None:
     assert relay.answers[BEGIN_RUN] < 12
 
 
-def test_l35_a_job_whose_period_ends_while_the_client_connects_does_not_wait(
-    stage: Stage,
-) -> None:
-    stage.client().acquire("report")
-    relay = stage.relay()
-    relay.stalls_calls = True
-    client = stage.client(endpoints=relay.address)
-    job = client.send("once", "report", 1000)
-    wait_until("the client's dial", lambda: relay.open_at_accept)
-    time.sleep(1.5)
-    relay.stalls_calls = False
-    client.expect(job, "skipped")
-    assert relay.answers[BEGIN_RUN] < 12
-
-
 def test_l13_an_acquire_follows_its_release_at_once_and_may_overtake_it(
     stage: Stage,
 ) -> None:

@@ -52,6 +52,13 @@ impl RunRequest {
         RunRequest { period, retry, schedule: None, reports_end: false, grace: Duration::ZERO, is_backfill }
     }
 
+    /// Declares that the period was taken from the clock. If it is over by now, the caller was delayed, so the call does
+    /// not wait for a holder as it does for a past period that was chosen on purpose.
+    #[must_use]
+    pub fn for_current_period(self) -> Self {
+        RunRequest { is_backfill: false, ..self }
+    }
+
     /// Lets the cluster report the job as overdue, and keep its mark until an operator deletes it.
     #[must_use]
     pub fn with_schedule(self, schedule: Schedule) -> Self {

@@ -81,8 +81,9 @@ impl Sessions {
     async fn decide(&self, job: &Job, purpose: Purpose, is_regular: bool, grace: Duration) -> Result<Turn, Error> {
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         // This comes before any wait, so that a period that ends meanwhile is not taken for a backfill.
-        let request = RunRequest::new(job.period, retry).reporting_end().with_outage_grace(grace);
+        let mut request = RunRequest::new(job.period, retry).reporting_end().with_outage_grace(grace);
         if is_regular {
+            request = request.for_current_period();
             self.wait_for_period(job.period).await.map_err(|error| error.with_name_prefix(&job.name))?;
         }
         let limits = WaitLimits::new(Wait::Try, outage_wait_max(job, is_regular, grace));

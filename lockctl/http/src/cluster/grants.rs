@@ -253,7 +253,7 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool, calle
     while let Some(wait) = wait_before_run(period, SystemTime::now()) {
         sleep(wait).await;
     }
-    let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
+    let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never }).for_current_period();
     let acquire = || async {
         let due = client.acquire_if_due(name, &request, Duration::ZERO).await;
         if matches!(due, Ok(Due::Maybe { .. })) {

@@ -288,8 +288,9 @@ public final class Job {
         }
         Duration left = Duration.between(Instant.now(), end);
         // An application may choose a past period on purpose.
-        LockRequest request = left.isNegative() && periods == Periods.CHOSEN ? lock : lock.within(left);
-        RunPoller poller = new RunPoller(client.clerk, name, start, end);
+        boolean isBackfill = left.isNegative() && periods == Periods.CHOSEN;
+        LockRequest request = isBackfill ? lock : lock.within(left);
+        RunPoller poller = new RunPoller(client.clerk, name, start, end, isBackfill);
         Guard guard;
         try {
             guard = request.asJob(poller).await(Duration.ZERO, purpose);

@@ -33,7 +33,7 @@ final class RunPoller {
     private final String name;
     private final Instant start;
     private final Instant end;
-    /** Whether the period was already over when the call began, which means that it was chosen on purpose. */
+    /** Whether the application chose a period that was already over. */
     private final boolean isBackfill;
     /** Completes after the first poll, even if it failed. */
     private final Promise<Boolean> firstPoll = new Promise<>();
@@ -46,12 +46,12 @@ final class RunPoller {
     /** Cancels the current call or pause. */
     private Runnable cancel = () -> {};
 
-    RunPoller(Clerk clerk, String name, Instant start, Instant end) {
+    RunPoller(Clerk clerk, String name, Instant start, Instant end, boolean isBackfill) {
         this.clerk = clerk;
         this.name = name;
         this.start = start;
         this.end = end;
-        isBackfill = periodLeftMs() <= 0;
+        this.isBackfill = isBackfill;
     }
 
     /** Call it in the step in which the waiter arrives, so that the first poll shares a commit with its acquire. */
@@ -68,11 +68,8 @@ final class RunPoller {
         if (isBackfill) {
             return JOB_WAIT;
         }
-        return Math.clamp(periodLeftMs(), Waiter.TRY_WAIT / Clerk.MS, JOB_WAIT / Clerk.MS) * Clerk.MS;
-    }
-
-    private long periodLeftMs() {
-        return end.toEpochMilli() - clerk.settings.wallClockMs().getAsLong();
+        long leftMs = end.toEpochMilli() - clerk.settings.wallClockMs().getAsLong();
+        return Math.clamp(leftMs, Waiter.TRY_WAIT / Clerk.MS, JOB_WAIT / Clerk.MS) * Clerk.MS;
     }
 
     /** Call it once, when the waiter starts waiting for a holder or an earlier waiter. */
