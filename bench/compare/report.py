@@ -126,7 +126,8 @@ def sections(about: str, parts: Parts) -> dict[str, str]:
         f"{short(max(cached.values()))} µs, depending on the language.",
         f"- If the primary's host hangs or dies, a client waits {hung[OURS]}, compared "
         f"with {hung[ETCD]} for etcd. If only its process is killed, the waits are "
-        f"{killed[OURS]} and {killed[ETCD]}. Both systems use their default timeouts.",
+        f"{killed[OURS]} and {killed[ETCD]}. Both systems use their default timeouts, "
+        "with no load balancer.",
     ]
     server_head = [
         "system",
