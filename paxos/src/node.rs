@@ -175,7 +175,7 @@ impl<V: Decree> Node<V> {
         if from.node == self.node {
             return Effects::none(); // from an earlier incarnation, or from a node with the same id
         }
-        // `place` is `None` for Decided and Fetch, which belong to no instance.
+        // `instance_and_ballot` is `None` for Decided and Fetch, which belong to no instance.
         let Some((instance, parent, ballot)) = message.instance_and_ballot() else {
             return self.on_decided_or_fetch(from, message);
         };

@@ -29,7 +29,7 @@ pub(crate) fn begin_transfer(held: &Bound<'_, Held>, within: f64, clients: Vec<P
     held.get().acquisition.note_transfer();
 
     // A critical section ends its own hold. After `acquire`, the application need not call `release`. If it does, the
-    // entry in `transferred` stops that call from failing or from ending another caller's hold.
+    // entry in `transferred_callers` stops that call from failing or from ending another caller's hold.
     if let Some(hold) = remove_manual_hold(&clients, name, held) {
         Request::of(held.py(), &hold).transferred_callers.lock().insert(hold.caller);
     }

@@ -52,8 +52,8 @@ impl RunRequest {
         RunRequest { period, retry, schedule: None, reports_end: false, grace: Duration::ZERO, is_backfill }
     }
 
-    /// Declares that the period was taken from the clock. If it is over by now, the caller was delayed, so the call does
-    /// not wait for a holder as it does for a past period that was chosen on purpose.
+    /// Declares that the period was taken from the clock. If it is over by now, the caller was delayed, so the call
+    /// does not wait for a holder as it does for a past period that was chosen on purpose.
     #[must_use]
     pub fn for_current_period(self) -> Self {
         RunRequest { is_backfill: false, ..self }

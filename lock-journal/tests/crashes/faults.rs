@@ -31,7 +31,7 @@ pub(crate) fn kills_and_pauses_preserve_the_total_and_every_confirmed_transfer(s
 /// The faults to inject into one bank.
 #[derive(Clone, Copy)]
 pub(crate) struct FaultPlan {
-    /// Number of kills and pauses. More are injected if these take less than `at_least`.
+    /// Number of kills and pauses. More are injected if these take less than `min_duration`.
     pub(crate) faults: usize,
     pub(crate) min_duration: Duration,
 }

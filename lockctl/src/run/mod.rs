@@ -151,8 +151,8 @@ async fn run_locked(
     environment.extend(extra_variables(request, &held, period, common));
 
     // After the command, several steps wait for the cluster. They share `ending`, so that an outage is only reported
-    // once, and one signal also cuts the later waits short. `reports.sent` collects the signals that `lockctl` uses to
-    // terminate the command's processes.
+    // once, and one signal also cuts the later waits short. `reports.sent_signals` collects the signals that `lockctl`
+    // uses to terminate the command's processes.
     let mut ending = PostExitWaits::default();
     let mut reports = Reports::new(common);
     let mut ended = match schedule(options, request, &held) {

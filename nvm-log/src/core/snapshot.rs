@@ -281,7 +281,8 @@ impl<M: Medium> Store<M> {
         let written = unfinished.finish(&mut self.media.areas[spare]);
         let stored = self.abort_snapshot_if_disk_full(area_bytes, written)?;
 
-        // When the store is opened, log replay can start at `starts`, because the snapshot covers all earlier ops.
+        // When the store is opened, log replay can start at `replay_starts`, because the snapshot covers all earlier
+        // ops.
         self.record.snapshots[spare] = Some(stored);
         self.record.replay_starts[spare] = self.log.start_after(meta.op);
         if !keeps_log {
@@ -289,7 +290,7 @@ impl<M: Medium> Store<M> {
             self.record.replay_starts[spare] = self.log.head();
             self.damage = None;
         }
-        // `lost` is the range of ops before the head that no snapshot covers, or zeros if there are none. The new
+        // `lost_ops` is the range of ops before the head that no snapshot covers, or zeros if there are none. The new
         // snapshot covers all of them.
         self.record.lost_ops = (0, 0);
         // Both arms set `control_pending`, without which the flush would not write the changed record.

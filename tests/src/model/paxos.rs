@@ -129,7 +129,7 @@ pub struct Host {
 /// Maximum number of pending writes.
 const WAITING_MAX: usize = 2;
 
-/// Indexes of the counters in [`Spent`].
+/// Indexes of the counters in [`EventCounts`].
 const CRASHES: usize = 0;
 const LOSSES: usize = 1;
 const HOLDS: usize = 2;

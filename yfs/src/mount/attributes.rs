@@ -42,7 +42,7 @@ impl NewTime {
 }
 
 impl NewAttributes {
-    /// Applies the attributes that are set to an inode, whose `changed` must already be this operation's time.
+    /// Applies the attributes that are set to an inode, whose `changed_at` must already be this operation's time.
     fn apply_to(self, inode: &mut Inode, caller: Caller) {
         let now = inode.changed_at;
         // Changing the size or owner can clear the set-group-id bit. That depends on the old group, so do it first.

@@ -53,7 +53,7 @@ impl Session {
             let mut edit = Edit::new(self, [held]);
             edit.clear(held, start, clear_to);
             edit.update(held, |inode| {
-                // `update` has set `changed` to the current time.
+                // `update` has set `changed_at` to the current time.
                 inode.modified_at = inode.changed_at;
                 if how == Clearing::Truncate {
                     inode.size = start;

@@ -265,7 +265,7 @@ impl Session {
             edit.clear(&held, from, clear_end);
         }
         edit.update(&held, |inode| {
-            // `update` has set `changed` to the current time.
+            // `update` has set `changed_at` to the current time.
             inode.modified_at = inode.changed_at;
             // An unprivileged caller outside the file's group clears the set-group-id bit.
             inode.mode = how.caller.mode_after_change(inode);

@@ -159,7 +159,7 @@ impl Session {
                 edit.remove_capabilities(&held);
                 edit.update(&held, |inode| {
                     inode.size = 0;
-                    // `update` has set `changed` to the current time.
+                    // `update` has set `changed_at` to the current time.
                     inode.modified_at = inode.changed_at;
                 });
                 edit.finish();

@@ -25,7 +25,8 @@ impl<W> CachedLock<W> {
     /// The fast path for a dropped guard. Returns false if the caller must call [`CachedLock::settle`].
     #[inline]
     pub fn end_cached(&mut self, term: u64, token: FencingToken) -> bool {
-        // Guards with tokens up to `uncounted` stopped being counted when the client confirmed their forced release.
+        // Guards with tokens up to `highest_uncounted_token` stopped being counted when the client confirmed their
+        // forced release.
         if term == self.term && token > self.highest_uncounted_token {
             self.users -= 1;
             self.exclusive = false;

@@ -59,8 +59,9 @@ impl<W> CachedLock<W> {
 
             // In these two states, the client expects no grant, so it releases the revoked one (L12).
             State::Gathering { .. } => {
-                // The lock must stay ready for its set's request. `release` would change the state, but `confirm` only
-                // sends the release. The set has not been requested yet, so this cannot end one of its grants.
+                // The lock must stay ready for its set's request. `release` would change the state, but
+                // `release_unused_grant` only sends the release. The set has not been requested yet, so this cannot end
+                // one of its grants.
                 self.release_unused_grant(token, step);
                 true
             }

@@ -76,7 +76,7 @@ impl Service {
                 RequestResult::Waits(id) => id,
             };
             caller.id = Some(id);
-            // `ask` has just found no grant, so the latest report is the answer.
+            // `request_locks` has just found no grant, so the latest report is the answer.
             if report.is_final || Instant::now() >= end {
                 return report.answer.map(AcquireResult::InUse);
             }

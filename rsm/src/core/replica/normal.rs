@@ -380,7 +380,7 @@ impl<M: StateMachine> Replica<M> {
         }
 
         if verified >= progress.acked {
-            // `refusals` counts mismatches that suggest that the member has lost acknowledged entries. It still has
+            // `mismatches` counts mismatches that suggest that the member has lost acknowledged entries. It still has
             // these entries, so those mismatches were just late messages.
             progress.mismatches = 0;
         }

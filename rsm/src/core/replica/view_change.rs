@@ -204,8 +204,8 @@ impl<M: StateMachine> Replica<M> {
         if reached >= target {
             self.choose_again(now, out);
         } else if reached > after {
-            // Only added entries count as progress and update `moved_at`. If this log has no room for more, this
-            // primary stalls and steps down, so that another member can start a view.
+            // Only added entries count as progress and update `last_progress_at`. If this log has no room for more,
+            // this primary stalls and steps down, so that another member can start a view.
             if let Role::Primary(primary) = &mut self.role {
                 primary.last_progress_at = now;
             }
