@@ -5,8 +5,7 @@ import time
 
 from cluster import wait_until
 from driver import Driver, kinds
-from relay import RENEW, RENEW_WAITS
-from relay import BEGIN_RUN
+from relay import BEGIN_RUN, RENEW, RENEW_WAITS
 from stage import SHORT_LEASE_MS, Stage
 from test_transfers import HOUR_MS, park, send_claim
 
