@@ -48,7 +48,7 @@ class _AlchemyTransaction(Transaction):
         self._uses_snapshot = uses_snapshot
         # For each table, the acquisitions that covered its latest read under a lock.
         self._readers: dict[str, list[_native.Held]] = {}
-        # The `_native.tick` at which a read established MySQL's snapshot. Any task or
+        # The tick at which a read established MySQL's snapshot. Any task or
         # thread may have run that read, even one that does not see the locks.
         self._snapshot_at: int | None = None
         # For each table, an acquisition newer than the snapshot that has read from it.
@@ -122,7 +122,7 @@ def _on_statement(_cursor: object, sql: object, *rest: Any) -> None:
             is_mysql
             and len(earlier := _before_lock.setdefault(root, [])) < _BEFORE_LOCK_MAX
         ):
-            earlier.append((_native.tick(), sql))
+            earlier.append((_native.next_tick(), sql))
     elif not transaction.is_autocommit:
         _follow(transaction, connection, sql, acquisitions)
 
@@ -156,7 +156,7 @@ def _follow(
         if statement.kind == "write":
             transaction.write(statement.target, acquisitions)
         elif statement.kind == "read":
-            transaction.read(statement.sql, acquisitions, _native.tick())
+            transaction.read(statement.sql, acquisitions, _native.next_tick())
         else:
             transaction.follow_savepoints(statement)
 

@@ -42,7 +42,7 @@ class Transaction:
     """Tracks the work under locks that a commit would make permanent."""
 
     def __init__(self) -> None:
-        self._number = _native.tick()
+        self._number = _native.next_tick()
         # Used as an ordered set.
         self.accesses: dict[LockedAccess, None] = {}
         # The length of `accesses` when each savepoint was set.
