@@ -12,7 +12,7 @@ import org.jspecify.annotations.Nullable;
  */
 final class Inquiry {
     /** Maximum time that the first question may delay the acquire, since only the acquire can reveal a hung primary. */
-    private static final long FIRST_ANSWER_WAIT = 10 * Clerk.MS;
+    static final long FIRST_ANSWER_WAIT = 10 * Clerk.MS;
     /**
      * For a successful try-acquire, the first question only adds delay, so it is skipped after this many successes in a
      * row.

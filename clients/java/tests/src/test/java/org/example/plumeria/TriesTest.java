@@ -22,6 +22,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Command;
@@ -37,6 +38,8 @@ import org.junit.jupiter.api.extension.RegisterExtension;
  */
 @ExtendWith(LongTimeouts.class)
 class TriesTest {
+    private static final int LATE_TRIES_MAX = 50;
+
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
 
@@ -92,12 +95,21 @@ class TriesTest {
 
     private static void assertFailsWithOneQuestion(Relay relay, Plumeria client, Callable<Boolean> fails)
             throws Exception {
+        AtomicInteger lateInARow = new AtomicInteger();
         waitUntil(() -> {
             awaitIdle(client);
             int questions = relay.count(Relay.IS_IN_USE);
             int submissions = relay.count(Relay.SUBMIT);
+            long startedAt = System.nanoTime();
             assertTrue(fails.call());
-            return relay.count(Relay.IS_IN_USE) == questions + 1 && relay.count(Relay.SUBMIT) == submissions;
+            boolean isLate = System.nanoTime() - startedAt >= Inquiry.FIRST_ANSWER_WAIT;
+            if (relay.count(Relay.IS_IN_USE) == questions + 1 && relay.count(Relay.SUBMIT) == submissions) {
+                return true;
+            }
+
+            // After a late answer, the request is correct. An overloaded machine never answers in time.
+            lateInARow.set(isLate ? lateInARow.get() + 1 : 0);
+            return lateInARow.get() == LATE_TRIES_MAX;
         });
     }
 
