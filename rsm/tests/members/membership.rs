@@ -1,9 +1,12 @@
 //! Tests membership changes and a witness in one process, over loopback and with real stores.
 
 use std::assert_matches;
+use std::time::Duration;
 
 use crate::cluster::{Cluster, Words, free_endpoints, run, status};
 use rsm::{Change, ChangeError, Handle, Kind, MemberId, SlotState};
+
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Asks the primary for a change.
 async fn request_change(cluster: &Cluster, change: &Change) -> u64 {
@@ -12,6 +15,8 @@ async fn request_change(cluster: &Cluster, change: &Change) -> u64 {
         match cluster.handle(primary).change(change.clone()).await {
             Ok(view) => return view,
             Err(ChangeError::NotPrimary { .. } | ChangeError::ViewChanging) => tokio::task::yield_now().await,
+            // On a busy machine, the primary may not have heard from a healthy member recently.
+            Err(error) if error.to_string().contains("up and in sync") => tokio::time::sleep(RETRY_DELAY).await,
             Err(error) => panic!("{change:?}: {error}"),
         }
     }
@@ -60,6 +65,9 @@ fn a_replaced_member_may_have_another_address() {
     run(async {
         let mut cluster = Cluster::start(dir.path(), 3).await;
         cluster.remember("one").await;
+        for member in 1..=3 {
+            is_in_sync(cluster.handle(member)).await;
+        }
         let lost = cluster.primary().await % 3 + 1;
         cluster.kill(lost).await;
         // One of the killed member's threads may still be writing a file, which would make removing the directory fail.
