@@ -1,9 +1,12 @@
 """The campaign's workload must detect a missing fence, and other injected bugs."""
 
+import collections
 import contextlib
 import queue
 import sqlite3
+from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -45,3 +48,30 @@ def test_a_valid_holder_with_a_token_below_its_fence_is_a_violation():
     events.put((None, {"event": "regressed"}))
     with pytest.raises(bank.Violation, match="a token below its fence"):
         bank.Bank.take_events(state)
+
+
+@pytest.mark.parametrize(
+    ("runs_again", "next_token", "violation"),
+    [
+        (True, 8, "a job that the survivor knew ran again"),
+        (False, 7, "token 7 follows token 7"),
+    ],
+)
+def test_a_recovery_that_forgets_a_job_or_repeats_a_token_is_a_violation(
+    monkeypatch, runs_again, next_token, violation
+):
+    def start_operator(_locks, work, _seed):
+        work()
+        operator = Mock()
+        operator.recover_from_survivor.return_value = ["report"]
+        operator.runs.return_value = runs_again
+        operator.next_token.return_value = next_token
+        return operator
+
+    monkeypatch.setattr(bank, "Operator", start_operator)
+    state = Mock(counts=collections.Counter())
+    # The highest token that any fence has seen.
+    state.db.execute.return_value = [(7,)]
+
+    with pytest.raises(bank.Violation, match=violation):
+        bank.Bank.operate_carelessly(state, end=0, earlier=Path())

@@ -7,6 +7,7 @@ mod demos;
 mod features;
 mod hosts;
 mod kill_loops;
+mod oracle;
 mod recovery;
 mod ring;
 mod security;
